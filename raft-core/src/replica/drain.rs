@@ -191,6 +191,7 @@ impl<S: StateMachine> Replica<S> {
     #[inline(never)]
     fn begin_rare_work(&mut self, outputs: &mut Vec<Output<S>>) {
         self.follow_cluster();
+        self.append_initial_mark();
         self.drive_comparison();
         self.ask_for_addresses();
         self.resume_restore(outputs);
@@ -288,6 +289,9 @@ impl<S: StateMachine> Replica<S> {
             }
             let has_new_fetch = self.may_have_rare_work && self.transfer.ticket() != ticket;
             let has_released = self.may_have_rare_work && self.release_if_agreed(outputs);
+            if self.may_have_rare_work && self.node.is_halted() && !self.node.is_drained() {
+                continue;
+            }
             if self.applied == applied && !has_new_fetch && !has_released {
                 return;
             }
@@ -335,6 +339,9 @@ impl<S: StateMachine> Replica<S> {
     }
 
     fn apply(&mut self, entries: Arc<[Entry]>, outputs: &mut Vec<Output<S>>) {
+        if !self.fits_initial_mark(&entries) {
+            return self.expect_rare_work();
+        }
         self.note_origin_of_entries(&entries);
         match &mut self.executor {
             Some(executor) if !self.defers => {

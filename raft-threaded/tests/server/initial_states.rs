@@ -127,6 +127,25 @@ fn equal_states_in_another_order_serve_and_outlast_any_later_start() {
     }
 }
 
+/// It matched the machines of the others, replayed the log without the data, and answered 0.
+#[test]
+fn a_late_member_without_the_data_halts_although_the_others_no_longer_start_with_it() {
+    let folder = tempfile::tempdir().unwrap();
+    let seats = [1, 2, 3].map(|node| seat(folder.path(), node));
+    init(&seats).unwrap();
+    let nodes = [0, 1].map(|place| start(&seats[place], 1_000));
+    elect(&nodes[0]);
+    for node in &nodes {
+        eventually("the snapshot", || node.status()?.snapshot_id);
+    }
+    drop(nodes);
+
+    let nodes = [0, 1].map(|place| start(&seats[place], 0));
+    elect(&nodes[0]);
+    assert_refused(start(&seats[2], 0));
+    assert_eq!(nodes.each_ref().map(read), [1_000; 2]);
+}
+
 /// Starts a node with so many counters, and lets a member attach it as a voter.
 fn attach(member: &Node, seat: &InitialMember, counters: u64) -> Node {
     init_joiner(seat.node, &seat.data).unwrap();

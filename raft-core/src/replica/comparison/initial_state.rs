@@ -32,6 +32,8 @@ use crate::state::image::{Image, ImageError, Sink};
 use crate::types::collections::VecMap;
 use crate::types::{Boot, ClusterId, EntryId, Identity, Index, Member, Term, Time};
 
+use super::initial_mark::MarkState;
+
 /// [`Session::added`] of a question and of its answer.
 const QUESTION: Index = Index(u64::from_le_bytes(*b"init-ask"));
 const ANSWER: Index = Index(u64::from_le_bytes(*b"init-ans"));
@@ -44,16 +46,17 @@ const HELD_MAX: usize = 4;
 pub(crate) struct InitialState {
     /// `None` if this replica cannot tell.
     own: Option<Fingerprint>,
+    pub(super) mark: MarkState,
     /// Absent until there is something to check, to keep idle replicas small.
     peers: Option<Box<Peers>>,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Fingerprint {
+pub(super) struct Fingerprint {
     /// 0 for a blank state.
-    hash: u64,
+    pub(super) hash: u64,
     /// Stands for the version of the program. Another version may describe the same state differently.
-    program: u32,
+    pub(super) program: u32,
     /// Whether the log does not build on this state. It then only shows how the program creates its machines.
     is_replaced: bool,
 }
@@ -113,7 +116,10 @@ impl InitialState {
         let hash = || Fingerprint::of(machine, durable.is_some());
         let own = MachineFailure::catch("StateMachine::image", hash).unwrap_or(None);
         if restored.terms.base().index > Index(0) {
-            let mut initial = Self { own, peers: None };
+            let mut initial = Self {
+                own,
+                ..Self::default()
+            };
             initial.forget();
             return initial;
         }
@@ -125,7 +131,11 @@ impl InitialState {
                 ..Peers::default()
             })
         });
-        let mut initial = Self { own, peers };
+        let mark = match restored.snapshot {
+            Some(_) => MarkState::Passed,
+            None => MarkState::Awaited,
+        };
+        let mut initial = Self { own, mark, peers };
         if restored.configuration.voters.is_empty()
             && let Some((_, founders)) = restored.configurations.first()
         {
@@ -151,9 +161,14 @@ impl InitialState {
     /// Lets all messages pass, because a snapshot replaces the initial state.
     pub(crate) fn forget(&mut self) {
         self.peers = None;
+        self.mark = MarkState::Passed;
         if let Some(own) = &mut self.own {
             own.is_replaced = true;
         }
+    }
+
+    pub(super) const fn own(&self) -> Option<Fingerprint> {
+        self.own
     }
 
     /// Returns whether the state builds on data that may differ from that of all other members.
@@ -484,11 +499,15 @@ impl<S: StateMachine> Replica<S> {
         let others: Vec<Member> = members
             .filter(|member| ballot(*member) == Some(false))
             .collect();
+        self.halt_for_initial_state(&super::names(&others));
+    }
+
+    /// Halts because the initial state differs from that of some members, or of the cluster.
+    pub(super) fn halt_for_initial_state(&mut self, others: &str) {
         let message = format!(
-            "the state machine begins with another state than that of {}, so their answers would differ; no data was \
+            "the state machine begins with another state than that of {others}, so their answers would differ; no data was \
              changed. Start all nodes with the same state, or create a new cluster from the data with `import` \
-             (`FirstSnapshot` in a custom runtime)",
-            super::names(&others)
+             (`FirstSnapshot` in a custom runtime)"
         );
         self.failures.fatal.get_or_insert(Box::new(MachineFailure {
             method: "StateMachine::image",

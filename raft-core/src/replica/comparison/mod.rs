@@ -9,6 +9,7 @@
 //! Invariant: only states after the same entry and in the same encoding are compared, so replicas with equal states never
 //! cause an alert.
 
+mod initial_mark;
 pub(super) mod initial_state;
 mod stored_verdict;
 mod wrong_state;
