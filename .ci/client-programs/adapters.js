@@ -90,7 +90,7 @@ function nodeRedis(createClient, port) {
     scan: pattern => idempotent(async () => {
       const keys = [];
       for await (const found of client.scanIterator({ MATCH: pattern, COUNT: 100 })) keys.push(found);
-      // Version 5 returns pages.
+      // Versions from 5 on return pages.
       return keys.flat();
     }),
     eval: script => repeated(() => client.eval(script)),
@@ -119,5 +119,6 @@ module.exports = {
     ioredis,
     'node-redis-4': port => nodeRedis(require('node-redis-4').createClient, port),
     'node-redis-5': port => nodeRedis(require('node-redis-5').createClient, port),
+    'node-redis-6': port => nodeRedis(require('node-redis-6').createClient, port),
   },
 };

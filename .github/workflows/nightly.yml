@@ -32,6 +32,9 @@ jobs:
         with:
           # The released versions are commits in the history.
           fetch-depth: 0
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 26
       - run: rustup toolchain install stable --profile minimal --component clippy,rustfmt
       # In the user namespace of a test, root has no privileges on the folders of other users.
       - run: chmod o+x "$HOME"

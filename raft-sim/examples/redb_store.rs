@@ -3,13 +3,16 @@
 //! `cargo run -p raft-sim --example redb_store`
 
 use std::collections::BTreeMap;
+use std::error::Error;
 use std::io;
 
 use raft_core::replica::{Applied, Durable, Serde, StateMachine};
 use raft_core::wal::Disk;
 use raft_core::{Bytes, EntryId, Index, Span, Term};
 use raft_sim::{Draw, MemoryDisk, MemoryFile, NodeContext, Request, Simulation, Workload};
-use redb::{Database, ReadableDatabase, ReadableTable, StorageBackend, TableDefinition};
+use redb::{
+    BackendError, Database, ReadableDatabase, ReadableTable, StorageBackend, TableDefinition,
+};
 
 const BALANCES: TableDefinition<'_, u64, u64> = TableDefinition::new("balances");
 /// The term and the index of the last applied entry, and the replica's sessions.
@@ -25,42 +28,43 @@ struct SimulatedFile {
     file: MemoryFile,
 }
 
+fn backend_error(error: impl Error + Send + Sync + 'static) -> BackendError {
+    BackendError::Other(Box::new(error))
+}
+
 impl StorageBackend for SimulatedFile {
-    fn len(&self) -> io::Result<u64> {
-        self.disk
-            .clone()
-            .length(&self.file)
-            .map_err(io::Error::other)
+    fn len(&self) -> Result<u64, BackendError> {
+        self.disk.clone().length(&self.file).map_err(backend_error)
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         let count = self
             .disk
             .clone()
             .read_at(&self.file, offset, out)
-            .map_err(io::Error::other)?;
+            .map_err(backend_error)?;
         if count == out.len() {
             Ok(())
         } else {
-            Err(io::ErrorKind::UnexpectedEof.into())
+            Err(io::Error::from(io::ErrorKind::UnexpectedEof).into())
         }
     }
 
-    fn set_len(&self, length: u64) -> io::Result<()> {
+    fn set_len(&self, length: u64) -> Result<(), BackendError> {
         self.disk
             .set_length(&self.file, length)
-            .map_err(io::Error::other)
+            .map_err(backend_error)
     }
 
-    fn sync_data(&self) -> io::Result<()> {
-        self.disk.clone().sync(&self.file).map_err(io::Error::other)
+    fn sync_data(&self) -> Result<(), BackendError> {
+        self.disk.clone().sync(&self.file).map_err(backend_error)
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         self.disk
             .clone()
             .write_at(&self.file, offset, data)
-            .map_err(io::Error::other)
+            .map_err(backend_error)
     }
 }
 

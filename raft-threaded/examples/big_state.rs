@@ -19,6 +19,7 @@ use raft_core::replica::{
 };
 use raft_core::{Bytes, EntryId, Index, NodeId, Term};
 use raft_threaded::{InitialMember, Joiner, MemberRole, Server, ServerOptions, init, init_joiner};
+use redb::backends::FileBackend;
 use redb::{
     Database, Durability, ReadTransaction, ReadableDatabase, ReadableTable, TableDefinition,
     WriteTransaction,
@@ -211,7 +212,9 @@ impl Image for Pairs {
             .prefix(ARRIVING)
             .tempfile_in(&*folder);
         let (file, path) = file.map_err(failed)?.into_parts();
-        let database = Database::builder().create_file(file).map_err(failed)?;
+        let database = Database::builder()
+            .create_with_backend(FileBackend::new(file))
+            .map_err(failed)?;
         let batch = database.begin_write().map_err(failed)?;
         let mut pairs = batch.open_table(PAIRS).map_err(failed)?;
         loop {

@@ -83,8 +83,9 @@ impl Role {
 fn jitter(seed: u64, identity: Identity, term: Term, attempt: u64, below: Span) -> Span {
     let node = identity.member.node;
     let mut key = [0; 32];
-    for (slot, word) in key.chunks_exact_mut(8).zip([seed, node.0, term.0, attempt]) {
-        slot.copy_from_slice(&word.to_le_bytes());
+    let (slots, _) = key.as_chunks_mut();
+    for (slot, word) in slots.iter_mut().zip([seed, node.0, term.0, attempt]) {
+        *slot = word.to_le_bytes();
     }
     let mut random = ChaCha8Rng::from_seed(key);
     // Otherwise one host would win the elections of all groups that share their options.

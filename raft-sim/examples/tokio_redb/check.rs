@@ -1,12 +1,11 @@
 //! The conformance test of the driver and its storage, on a file that loses unsynced writes with the power.
 
 use std::collections::BTreeSet;
-use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use raft_core::{Bytes, Event, Options, RequestId, Restored, Status, StoreState, Time};
 use raft_sim::conformance::{Capability, Out, Runtime};
-use redb::{Database, StorageBackend};
+use redb::{BackendError, Database, StorageBackend};
 
 use crate::driver::{Driver, Step};
 use crate::store::{self, Store};
@@ -32,16 +31,16 @@ fn place(offset: u64) -> usize {
 }
 
 impl StorageBackend for File {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         Ok(self.lock().bytes.len() as u64)
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         out.copy_from_slice(&self.lock().bytes[place(offset)..][..out.len()]);
         Ok(())
     }
 
-    fn set_len(&self, length: u64) -> io::Result<()> {
+    fn set_len(&self, length: u64) -> Result<(), BackendError> {
         let (mut bytes, mut file) = (vec![0; place(length)], self.lock());
         let kept = bytes.len().min(file.bytes.len());
         bytes[..kept].copy_from_slice(&file.bytes[..kept]);
@@ -49,12 +48,12 @@ impl StorageBackend for File {
         Ok(())
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         self.lock().unsynced.clear();
         Ok(())
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         let Contents { bytes, unsynced } = &mut *self.lock();
         let target = &mut bytes[place(offset)..][..data.len()];
         unsynced.push((place(offset), target.to_vec()));

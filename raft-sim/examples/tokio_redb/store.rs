@@ -10,6 +10,7 @@ use raft_core::{
     Bytes, CompactLog, Entry, EntryId, LogReadOutcome, Persist, ReadLog, Restored, StorageId,
     StoreState,
 };
+use redb::backends::FileBackend;
 use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition, WriteTransaction};
 
 pub(crate) type Result<T> = std::result::Result<T, Box<dyn Error + Send + Sync>>;
@@ -25,7 +26,8 @@ const REPLACE: &str =
 
 /// Creates the file of a new store, which must not exist.
 pub(crate) fn create_file(path: &Path, state: StoreState) -> Result<()> {
-    let database = Database::builder().create_file(File::create_new(path)?)?;
+    let backend = FileBackend::new(File::create_new(path)?);
+    let database = Database::builder().create_with_backend(backend)?;
     Store::create(database, state)?;
     // The name of the file is durable only after a sync of its directory.
     let path = path.canonicalize()?;

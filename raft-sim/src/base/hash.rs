@@ -12,10 +12,9 @@ pub(crate) const fn mix(hash: u64, word: u64) -> u64 {
 /// Mixes bytes and their length into a hash.
 pub(crate) fn mix_bytes(mut hash: u64, bytes: &[u8]) -> u64 {
     let shift_in = |word: u64, byte: &u8| (word << 8) | u64::from(*byte);
-    let mut words = bytes.chunks_exact(8);
-    for word in &mut words {
+    let (words, rest) = bytes.as_chunks::<8>();
+    for word in words {
         hash = mix(hash, word.iter().fold(0, shift_in));
     }
-    let rest = words.remainder().iter();
-    mix(hash, rest.fold(bytes.len() as u64, shift_in))
+    mix(hash, rest.iter().fold(bytes.len() as u64, shift_in))
 }

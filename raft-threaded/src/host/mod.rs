@@ -311,7 +311,6 @@ where
     /// Returns a function that stops the host from any thread, for example on a signal, while another thread waits in
     /// [`Host::wait`]. It first transfers the leadership of its groups, for at most `limit`, so that their clients need not wait
     /// for elections.
-    #[must_use]
     pub fn stopper(&self, limit: Duration) -> Box<dyn Fn() + Send> {
         let handle = self.handle.clone();
         Box::new(move || {

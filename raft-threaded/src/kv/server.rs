@@ -71,20 +71,17 @@ impl KvServer {
     }
 
     /// Returns a function that stops the server, as [`Server::stopper`] does.
-    #[must_use]
     pub fn stopper(&self) -> Box<dyn Fn() + Send> {
         self.server.stopper()
     }
 
     /// Returns a function that returns the status of the server from any thread, or `None` once it has stopped.
-    #[must_use]
     pub fn watcher(&self) -> Box<dyn Fn() -> Option<ServerStatus> + Send> {
         let client = self.server.client();
         Box::new(move || client.status())
     }
 
     /// Returns a function that performs a linearizable read from any thread, for [`crate::serve_metrics_with_reads`].
-    #[must_use]
     pub fn reader(&self) -> Box<dyn Fn() -> Result<(), ClientError> + Send> {
         let client = self.server.client();
         Box::new(move || client.query(KvQuery::DbSize).map(drop))

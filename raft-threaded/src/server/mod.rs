@@ -456,7 +456,6 @@ where
     /// Returns a function that stops the server from another thread, for example from a signal handler's, while this
     /// thread waits in [`Server::wait`]. A leader first tries to transfer leadership, so that clients need not wait
     /// for an election.
-    #[must_use]
     pub fn stopper(&self) -> Box<dyn Fn() + Send> {
         let client = self.client();
         let calls = self.handle.calls.clone();

@@ -149,7 +149,7 @@ fn a_server_without_its_peers_answers_only_stale_reads() {
         stale.age.is_some().then_some(stale)
     });
     assert_eq!(known.reply, (7, 1));
-    servers.truncate(0);
+    servers.clear();
     assert_eq!(client.query_stale(()), Err(ClientError::Stopped));
 
     let last = start(&seats[2]);

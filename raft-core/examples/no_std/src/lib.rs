@@ -14,11 +14,12 @@ use raft_core::{
     Action, Bytes, Event, HaltReason, Input, LogReadOutcome, Node, NodeId, Options, Outcome,
     Payload, Persist, ReadLog, RequestId, Restored, Time, codec,
 };
-use talc::{ErrOnOom, Talc, Talck};
+use talc::TalcLock;
+use talc::source::Manual;
 
 /// The allocator. It has no memory until the firmware adds some with `ALLOCATOR.lock().claim(…)`.
 #[global_allocator]
-pub static ALLOCATOR: Talck<spin::Mutex<()>, ErrOnOom> = Talc::new(ErrOnOom).lock();
+pub static ALLOCATOR: TalcLock<spin::Mutex<()>, Manual> = TalcLock::new(Manual);
 
 #[panic_handler]
 fn panic(_: &core::panic::PanicInfo<'_>) -> ! {

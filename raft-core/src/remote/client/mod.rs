@@ -372,8 +372,7 @@ impl Client {
         // A group of hosts also gets the hosts that the client has learned, at the same indexes. A forgotten one, which no host
         // names any more, keeps its index but is not asked.
         if key.is_some() {
-            for index in self.options.nodes.len()..self.hosts.len() {
-                let host = &self.hosts[index];
+            for (index, host) in self.hosts.iter().enumerate().skip(self.options.nodes.len()) {
                 servers.set_host(index, &host.address, host.is_forgotten);
             }
         }

@@ -47,8 +47,7 @@ impl CancelToken {
             _ => None,
         };
         let (Ok(before) | Err(before)) =
-            self.0
-                .fetch_update(Ordering::SeqCst, Ordering::SeqCst, next);
+            self.0.try_update(Ordering::SeqCst, Ordering::SeqCst, next);
         matches!(before, WAITING | CANCELLED)
     }
 

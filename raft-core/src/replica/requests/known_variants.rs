@@ -151,9 +151,7 @@ impl<S: StateMachine> Replica<S> {
         let Some(program) = program.filter(|program| program.boot == answer.boot) else {
             return;
         };
-        let numbers = fields
-            .chunks_exact(4)
-            .filter_map(|number| number.try_into().ok());
+        let numbers = fields.as_chunks().0.iter().copied();
         let theirs: Vec<_> = numbers.map(u32::from_le_bytes).map(Variant).collect();
         program.questions = QUESTIONS_MAX;
         program.missing = own_variants::<S::Command>();

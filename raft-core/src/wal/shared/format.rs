@@ -259,7 +259,9 @@ impl Place {
 
 /// Returns the places in the footer of the segment with this number, in the order of their records.
 pub(super) fn decode_footer(segment: u64, footer: &[u8]) -> impl Iterator<Item = FooterItem> {
-    footer.chunks_exact(PLACE_BYTES).map(move |mut fields| {
+    let (places, _) = footer.as_chunks::<PLACE_BYTES>();
+    places.iter().map(move |fields| {
+        let mut fields = fields.as_slice();
         let slot = fields.get_u64_le();
         let first = Index(fields.get_u64_le());
         let offset = fields.get_u32_le();

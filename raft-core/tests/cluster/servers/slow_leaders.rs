@@ -39,8 +39,8 @@ fn a_leader_with_slow_syncs_hands_over_within_40_election_timeouts() {
 fn a_leader_hands_over_to_a_fast_disk_and_not_to_another_slow_one() {
     for pause in [20, 1_000] {
         let mut world = World::new(5);
-        for server in 0..2 {
-            world.servers[server].sync = Span::from_millis(300);
+        for server in &mut world.servers[..2] {
+            server.sync = Span::from_millis(300);
         }
         write_for(&mut world, 40, pause);
         assert_eq!(Vec::from_iter(world.leaders.values()), [&0, &2]);

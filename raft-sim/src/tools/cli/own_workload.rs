@@ -58,7 +58,6 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
     /// ```
     ///
     /// It needs the feature `cli`, and replaces the panic hook of the process.
-    #[must_use]
     pub fn main(&self) -> ExitCode {
         main(self.erased())
     }

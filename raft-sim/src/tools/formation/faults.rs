@@ -38,7 +38,10 @@ impl Plan {
         Self {
             node_count,
             keeper: NodeId(draw.between(1, node_count)),
-            importer: Some(NodeId(draw.between(1, node_count))).filter(|_| draw.percent(25)),
+            importer: {
+                let node = NodeId(draw.between(1, node_count));
+                draw.percent(25).then_some(node)
+            },
             replaces_lost: draw.percent(75),
             has_different_lists: draw.percent(25),
             spares_majority: draw.percent(40),

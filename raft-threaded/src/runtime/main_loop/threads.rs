@@ -178,7 +178,7 @@ impl Drivers {
             let one_more = |waiting| (waiting < WAITING_MAX).then_some(waiting + 1);
             if self
                 .waiting
-                .fetch_update(Ordering::SeqCst, Ordering::SeqCst, one_more)
+                .try_update(Ordering::SeqCst, Ordering::SeqCst, one_more)
                 .is_err()
             {
                 return;

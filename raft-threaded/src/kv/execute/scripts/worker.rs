@@ -48,7 +48,6 @@ const UNSENT_BYTES_MAX: usize = 32 << 10;
 /// ```
 ///
 /// [`Scripts::Process`]: crate::kv::Scripts::Process
-#[must_use]
 pub fn run_script_worker() -> ExitCode {
     let input = io::stdin().as_fd().try_clone_to_owned();
     let socket = input.ok().map(UnixStream::from);
