@@ -94,8 +94,8 @@ fn a_node_rejoins_after_all_other_members_were_replaced() {
     ]);
     done(&["detach", "--to", &to, "1", "2"]);
     set(&cluster, four, "after");
-    for gone in 0..2 {
-        cluster.nodes[gone].kill();
+    for gone in &mut cluster.nodes[..2] {
+        gone.kill();
     }
     // The log may start after the snapshot for the joiners, so the node may need a snapshot too.
     cluster.nodes[2].start();
