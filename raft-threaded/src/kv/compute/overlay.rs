@@ -73,6 +73,8 @@ struct Running {
     has_written: bool,
     /// Whether it has read a remaining lifetime, from which it may compute others.
     has_read_lifetime: bool,
+    /// The latest such lifetime, as `PTTL` has returned it, if its end is fixed.
+    read_lifetime: Option<Span>,
     command: CommandUse,
     logged: Vec<Logged>,
 }
@@ -355,7 +357,9 @@ impl<'a> Overlay<'a> {
             return None;
         };
         let is_copy = self.running.has_read_lifetime && *after <= SPAN_MAX;
-        if !is_copy || !self.is_clock_trusted || self.agreed() < 2 {
+        // An exact copy gets the deadline of its original, however far this node's clock is behind.
+        let is_exact = self.running.read_lifetime == Some(*after);
+        if !is_copy || !(self.is_clock_trusted || is_exact) || self.agreed() < 2 {
             return None;
         }
         // `PTTL` rounds half a millisecond up, and this rounds it down. So the errors cancel for a deadline that is a
@@ -405,9 +409,20 @@ impl<'a> Overlay<'a> {
                 let is_lifetime = matches!(query, KvQuery::Ttl(_) | KvQuery::PTtl(_));
                 self.running.has_read_lifetime |=
                     is_lifetime && matches!(reply, Reply::Integer(0..));
+                if let (KvQuery::PTtl(key), Reply::Integer(millis @ 0..)) = (query, &reply) {
+                    self.note_read_lifetime(key, Span::from_millis(millis.unsigned_abs()));
+                }
                 Ok(reply)
             }
         }
+    }
+
+    /// Notes the remaining lifetime of a key, if it is that of the base, and has started there.
+    fn note_read_lifetime(&mut self, key: &[u8], left: Span) {
+        let has_deadline = self.base.key(key, self.clock).is_some_and(|found| {
+            found.has_deadline && found.left == self.scratch.key_state(key, self.clock).left
+        });
+        self.running.read_lifetime = has_deadline.then_some(left);
     }
 
     /// Returns the version of the commands on which the members have agreed.

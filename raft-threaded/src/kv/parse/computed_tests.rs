@@ -239,6 +239,38 @@ fn copied_lifetimes_do_not_grow_after_the_agreement() {
     assert_eq!(store.get(b"c"), None);
 }
 
+/// A copy that waited for the next leader outlived its original by that wait.
+#[test]
+fn only_an_exact_copy_gets_a_deadline_from_a_clock_that_may_be_behind() {
+    let second = Span::from_millis(1_000);
+    for (commands, expected) in [
+        ("rename a b", 60),
+        ("copy a b; del a", 60),
+        ("pttl a; del a; set b 1 px 10000", 14),
+        ("set a 1 px 10000; rename a b", 14),
+    ] {
+        let mut store = KvStore::default();
+        let mut scratch = KvStore::default();
+        store.accept(2);
+        store.apply_at(1, KvCommand::MSet(vec![("a".into(), "1".into())]));
+        let (key, after) = ("a".into(), second.times(60));
+        store.apply_at(2, KvCommand::Expire { key, after });
+        store.elapsed(entry_id(1, 3), Span(0));
+
+        let mut state = Overlay::new(&store, second, &mut scratch);
+        state.begin(Rights::ALL);
+        run(&mut state, commands);
+        let (watched, steps) = state.finish();
+        store.apply_at(4, KvCommand::All { watched, steps });
+        store.elapsed(entry_id(1, 5), second.times(4));
+        assert_eq!(
+            store.next_deadline(),
+            Some(second.times(expected)),
+            "{commands}"
+        );
+    }
+}
+
 #[test]
 fn programs_do_not_find_overdue_keys() {
     let mut store = KvStore::default();

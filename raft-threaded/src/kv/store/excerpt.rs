@@ -29,6 +29,8 @@ pub(crate) struct KeyState {
     pub(crate) pair: Option<Pair>,
     /// The remaining lifetime.
     pub(crate) left: Option<Span>,
+    /// Whether that lifetime has started, so that its end is fixed.
+    pub(crate) has_deadline: bool,
     /// The time of day at which it expires, in milliseconds since 1970, if a client has named it.
     pub(crate) time_of_day: Option<u64>,
     /// The entry that wrote it last, or another key that shares its version.
@@ -88,6 +90,7 @@ impl KvStore {
         KeyState {
             pair: pair.cloned(),
             left: pair.and_then(|_| self.expiries.left(key, clock)),
+            has_deadline: self.expiries.has_deadline(key),
             time_of_day: pair.and_then(|_| self.expiries.time_of_day(key)),
             version: self.version(key),
             changed: self.changed(key),

@@ -235,6 +235,12 @@ impl Expiries {
         self.queue.remove(Box::from(key), deadline_of(&pair))
     }
 
+    /// Returns whether a key has a lifetime that has started.
+    pub(super) fn has_deadline(&self, key: &[u8]) -> bool {
+        let pair = self.by_key.get(hash(key), key);
+        pair.is_some_and(|pair| has_started(pair.value()))
+    }
+
     /// Returns the remaining lifetime of a key at a time of the clock, if it has one.
     pub(crate) fn left(&self, key: &[u8], clock: Span) -> Option<Span> {
         let pair = self.by_key.get(hash(key), key)?;
