@@ -337,7 +337,9 @@ impl Link {
             return;
         }
         self.peer_version = PeerVersion::Current;
-        self.versions = pulse.versions;
+        // A host that has restarted knows what its groups have enabled only after their elections.
+        self.versions.enabled = pulse.versions.enabled.or(self.versions.enabled);
+        self.versions.offer = pulse.versions.offer;
         self.received = Some(now);
         let echoed = self.echoed_number(pulse);
 

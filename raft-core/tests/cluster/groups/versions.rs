@@ -102,6 +102,13 @@ fn an_agreement_elsewhere_does_not_raise_the_new_groups_of_a_host_with_a_hold() 
     world.create(1, 3, &[1, 2]).unwrap();
     world.settle();
     assert_eq!((agreed(&world, 1), agreed(&world, 3)), (2, 1));
+
+    // Its replicas apply nothing after this restart, so it cannot tell what they have enabled.
+    world.host(2).program.replica.holds_versions = true;
+    world.hold(|work| work.host == 2 && work.packet().is_none());
+    world.restart(2);
+    world.run(500);
+    assert_eq!(world.groups(1).versions_for_new_groups().commands, 1);
 }
 
 #[test]
