@@ -671,6 +671,7 @@ impl<S: StateMachine> Replica<S> {
             }
             self.node.handle(Event { at, input });
         }
+        self.append_initial_mark();
     }
 
     /// Handles an append, a reply to one, or a completed write. Only the node's actions can turn these into rare work.

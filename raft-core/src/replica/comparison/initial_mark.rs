@@ -11,12 +11,10 @@ use crate::replica::{Replica, StateMachine};
 use crate::state::sessions::client::SessionId;
 use crate::types::{EntryId, Index, Term};
 
-use super::initial_state::Fingerprint;
-
 /// The last index at which a log can have its mark. Failed elections may put entries before it.
 const MARK_INDEX_MAX: Index = Index(64);
-/// The upper half of the index in a mark. No log reaches it.
-const TAG: u64 = 0xFFFF_FFFF << 32;
+/// The index of the session in a mark. No log reaches it.
+const TAG: Index = Index(u64::MAX);
 
 /// What a replica has to do about the mark.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -30,33 +28,30 @@ pub(super) enum MarkState {
     Passed,
 }
 
-/// Returns the mark for a state.
-fn mark_of(state: Fingerprint) -> EntryId {
-    EntryId {
-        term: Term(state.hash),
-        index: Index(TAG | u64::from(state.program)),
-    }
-}
-
-/// Returns the mark in an entry, if it is one.
-fn mark_in(entry: &Entry) -> Option<EntryId> {
+/// Returns the hash in an entry, if it is a mark.
+fn hash_in(entry: &Entry) -> Option<u64> {
     let Payload::Command(command) = &entry.payload else {
         return None;
     };
     let SessionId(mark) = SessionId::of_ending(command)?;
-    (mark.index.0 >= TAG).then_some(mark)
+    (mark.index == TAG).then_some(mark.term.0)
 }
 
 impl<S: StateMachine> Replica<S> {
     /// Appends the mark, if this replica has just become the leader of a new cluster with data.
+    /// It is called after each event, so that no command comes first.
     pub(crate) fn append_initial_mark(&mut self) {
         if self.initial.mark == MarkState::Awaited
             && self.initial.is_unconfirmed()
             && self.node.leads().is_some()
             && self.status().last.index < MARK_INDEX_MAX
-            && let Some(own) = self.initial.own()
+            && let Some(hash) = self.initial.hash()
         {
-            let mark = SessionId(mark_of(own)).to_ending();
+            let mark = SessionId(EntryId {
+                term: Term(hash),
+                index: TAG,
+            })
+            .to_ending();
             if self.node.append_unasked(self.now, mark).is_some() {
                 self.initial.mark = MarkState::Appended;
             }
@@ -76,13 +71,13 @@ impl<S: StateMachine> Replica<S> {
         if self.initial.mark == MarkState::Passed {
             return true;
         }
-        let (Some(own), Some(found)) = (self.initial.own(), entries.iter().find_map(mark_in))
+        let (Some(own), Some(found)) = (self.initial.hash(), entries.iter().find_map(hash_in))
         else {
             return true;
         };
-        // Another version of the program may describe the same state differently.
-        let expected = mark_of(own);
-        if found.index == expected.index && found != expected {
+        // Another version of the program may only describe the same state differently. That cannot
+        // be told from another state, and few nodes are upgraded before their early snapshot.
+        if found != own {
             self.halt_for_initial_state("the cluster at its start");
             return false;
         }

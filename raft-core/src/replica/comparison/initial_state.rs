@@ -52,11 +52,11 @@ pub(crate) struct InitialState {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Fingerprint {
+struct Fingerprint {
     /// 0 for a blank state.
-    pub(super) hash: u64,
+    hash: u64,
     /// Stands for the version of the program. Another version may describe the same state differently.
-    pub(super) program: u32,
+    program: u32,
     /// Whether the log does not build on this state. It then only shows how the program creates its machines.
     is_replaced: bool,
 }
@@ -167,8 +167,8 @@ impl InitialState {
         }
     }
 
-    pub(super) const fn own(&self) -> Option<Fingerprint> {
-        self.own
+    pub(super) fn hash(&self) -> Option<u64> {
+        self.own.map(|own| own.hash)
     }
 
     /// Returns whether the state builds on data that may differ from that of all other members.
@@ -506,7 +506,7 @@ impl<S: StateMachine> Replica<S> {
     pub(super) fn halt_for_initial_state(&mut self, others: &str) {
         let message = format!(
             "the state machine begins with another state than that of {others}, so their answers would differ; no data was \
-             changed. Start all nodes with the same state, or create a new cluster from the data with `import` \
+             changed. Start all nodes with the same state, replace this one, or create a new cluster from the data with `import` \
              (`FirstSnapshot` in a custom runtime)"
         );
         self.failures.fatal.get_or_insert(Box::new(MachineFailure {
