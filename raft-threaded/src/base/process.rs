@@ -37,14 +37,14 @@ impl Resident {
     }
 }
 
-/// Prompts the allocator to return freed memory to the system, by freeing a block that has pages of
-/// its own.
+/// Prompts the allocator of `raft-kv` to return freed memory to the system.
 ///
-/// mimalloc returns unused pages after a second, but only when it frees another page. A process
-/// that is idle or refuses writes frees none. The calling thread does the work, for about a quarter
-/// of the allocator's arenas per call.
+/// mimalloc returns unused pages after a delay, but only in the course of later allocations. A
+/// process that is idle or refuses writes makes few. The calling thread does the work, for about a
+/// quarter of the allocator's arenas per call.
 pub(crate) fn let_allocator_purge() {
-    drop(std::hint::black_box(Vec::<u8>::with_capacity(1 << 20)));
+    #[cfg(feature = "raft-kv")]
+    mimalloc::collect(false);
 }
 
 /// Returns the memory that this process may use, if the system is Linux.

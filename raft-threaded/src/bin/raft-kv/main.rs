@@ -227,6 +227,8 @@ fn main() -> ExitCode {
     if std::env::args_os().nth(1) == Some("serve".into()) {
         glibc::limit_arenas();
     }
+    // Freed memory counts against the memory limit, so return it after one second instead of four.
+    mimalloc::option_set(mimalloc::sys::mi_option_arena_purge_mult, 1);
     raft_threaded::kv::name_commands();
     // With a handler, a write beyond `ulimit -f` returns an error instead of ending the process.
     let _ = signal_hook::flag::register(signal_hook::consts::SIGXFSZ, std::sync::Arc::default());
