@@ -11,23 +11,31 @@ const REPEATED: Outcome = Outcome::Rejected(Rejection::Busy(Quota::RequestId));
 impl Node {
     /// Takes the id of a new request, or refuses the request. A replica does that itself, because
     /// its requests last longer.
-    #[inline]
+    #[inline(always)]
     pub(in crate::node) fn takes_id(&mut self, request: RequestId) -> bool {
-        if self.has_replica() || self.pending_ids.get_or_insert_default().insert(request) {
-            return true;
+        let is_free =
+            self.has_replica() || self.pending_ids.get_or_insert_default().insert(request);
+        if !is_free {
+            self.refuse_repeated(request);
         }
+        is_free
+    }
+
+    #[cold]
+    fn refuse_repeated(&mut self, request: RequestId) {
         // It comes first, so that a driver that keeps only the latest client of an id gives it the refusal.
         let outcome = REPEATED;
         self.outbox.insert(0, Action::Resolve { request, outcome });
-        false
     }
 
     /// Frees the ids of the requests that end with these actions.
     pub(in crate::node) fn release_ids(&mut self, actions: &[Action]) {
+        let Some(pending) = &mut self.pending_ids else {
+            return;
+        };
         for action in actions {
             if let Action::Resolve { request, outcome } = action
-                && *outcome != REPEATED
-                && let Some(pending) = &mut self.pending_ids
+                && !matches!(*outcome, REPEATED)
             {
                 pending.remove(*request);
             }
