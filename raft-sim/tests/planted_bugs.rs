@@ -63,6 +63,14 @@ fn with<T>(bug: Bug, work: impl FnOnce() -> T) -> T {
     result
 }
 
+/// Takes the planted bug out while `work` runs.
+fn without<T>(bug: Bug, work: impl FnOnce() -> T) -> T {
+    plant(None);
+    let result = work();
+    plant(Some(bug));
+    result
+}
+
 /// Returns the profile that can show a bug: some matter only if disks fail or return to an older image.
 fn profile(bug: Bug) -> Profile {
     if matches!(
@@ -346,12 +354,7 @@ fn search(bug: Bug) -> Row {
         };
     }
     if let Some(case) = case_for(bug) {
-        let is_clean = |seed| {
-            plant(None);
-            let is_clean = !fails(case, seed);
-            plant(Some(bug));
-            is_clean
-        };
+        let is_clean = |seed| without(bug, || !fails(case, seed));
         let seed = (0..CASE_SEEDS).find(|seed| fails(case, *seed) && is_clean(*seed));
         return Row {
             id: bug.id().to_string(),
@@ -383,9 +386,7 @@ fn search(bug: Bug) -> Row {
                 continue;
             };
             // The run may have found a real fault instead.
-            plant(None);
-            let is_clean = simulation.run(report.seed).violation.is_none();
-            plant(Some(bug));
+            let is_clean = without(bug, || simulation.run(report.seed).violation.is_none());
             if !is_clean && profile(bug) != Profile::Outside {
                 continue;
             }
