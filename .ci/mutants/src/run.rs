@@ -163,8 +163,10 @@ fn measure(
         let ids = fs::read(&reached).unwrap_or_default();
         let _ = fs::remove_file(&reached);
         test.reaches = ids
-            .chunks_exact(4)
-            .map(|id| u32::from_le_bytes([id[0], id[1], id[2], id[3]]))
+            .as_chunks::<4>()
+            .0
+            .iter()
+            .map(|id| u32::from_le_bytes(*id))
             .collect();
         tests.lock().expect("no thread panics").push(test);
         Ok(())
