@@ -13,8 +13,8 @@ use crate::types::{EntryId, Index, Term};
 
 /// The last index at which a log can have its mark. Failed elections may put entries before it.
 const MARK_INDEX_MAX: Index = Index(64);
-/// The index of the session in a mark. No log reaches it.
-const TAG: Index = Index(u64::MAX);
+/// The upper half of the index in a mark. No log reaches it.
+const TAG: u64 = 0xFFFF_FFFF << 32;
 
 /// What a replica has to do about the mark.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -28,13 +28,21 @@ pub(super) enum MarkState {
     Passed,
 }
 
-/// Returns the hash in an entry, if it is a mark.
-fn hash_in(entry: &Entry) -> Option<u64> {
+/// Returns the mark for a state with this hash. The size of the image stands for its type.
+fn mark_of<S: StateMachine>(hash: u64) -> EntryId {
+    EntryId {
+        term: Term(hash),
+        index: Index(TAG | size_of::<S::Image>() as u64),
+    }
+}
+
+/// Returns the mark in an entry, if it is one.
+fn mark_in(entry: &Entry) -> Option<EntryId> {
     let Payload::Command(command) = &entry.payload else {
         return None;
     };
     let SessionId(mark) = SessionId::of_ending(command)?;
-    (mark.index == TAG).then_some(mark.term.0)
+    (mark.index.0 >= TAG).then_some(mark)
 }
 
 impl<S: StateMachine> Replica<S> {
@@ -47,11 +55,7 @@ impl<S: StateMachine> Replica<S> {
             && self.status().last.index < MARK_INDEX_MAX
             && let Some(hash) = self.initial.hash()
         {
-            let mark = SessionId(EntryId {
-                term: Term(hash),
-                index: TAG,
-            })
-            .to_ending();
+            let mark = SessionId(mark_of::<S>(hash)).to_ending();
             if self.node.append_unasked(self.now, mark).is_some() {
                 self.initial.mark = MarkState::Appended;
             }
@@ -71,13 +75,14 @@ impl<S: StateMachine> Replica<S> {
         if self.initial.mark == MarkState::Passed {
             return true;
         }
-        let (Some(own), Some(found)) = (self.initial.hash(), entries.iter().find_map(hash_in))
+        let (Some(own), Some(found)) = (self.initial.hash(), entries.iter().find_map(mark_in))
         else {
             return true;
         };
-        // Another version of the program may only describe the same state differently. That cannot
-        // be told from another state, and few nodes are upgraded before their early snapshot.
-        if found != own {
+        // Another type of image may describe the same data differently, and the former type may have
+        // been unable to make a snapshot. A blank state lacks the data in any case.
+        let is_comparable = own == 0 || found.index == mark_of::<S>(own).index;
+        if is_comparable && found.term != Term(own) {
             self.halt_for_initial_state("the cluster at its start");
             return false;
         }
