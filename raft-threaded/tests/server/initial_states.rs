@@ -247,10 +247,15 @@ fn the_members_of_a_cluster_from_a_list_are_compared() {
 
 #[test]
 fn a_member_of_a_cluster_from_a_list_is_compared_again_after_a_restart() {
-    let folder = tempfile::tempdir().unwrap();
-    let (seats, nodes) = formed(folder.path(), [0; 3]);
-    elect(&nodes[0]);
-    assert_eq!(nodes.each_ref().map(read), [0; 3]);
+    // A node that misses the founding gets a snapshot, which rightly replaces any later start.
+    let (_folder, seats, nodes) = eventually("a third node without a snapshot", || {
+        let folder = tempfile::tempdir().unwrap();
+        let (seats, nodes) = formed(folder.path(), [0; 3]);
+        elect(&nodes[0]);
+        assert_eq!(nodes.each_ref().map(read), [0; 3]);
+        let snapshot = nodes[2].status().unwrap().snapshot_id;
+        snapshot.is_none().then_some((folder, seats, nodes))
+    });
 
     let [_first, _second, third] = nodes;
     drop(third);
