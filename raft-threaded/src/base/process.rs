@@ -37,13 +37,13 @@ impl Resident {
     }
 }
 
-/// Prompts the allocator of `raft-kv` to return freed memory to the system.
+/// Prompts the allocator to return freed memory to the system.
 ///
 /// mimalloc returns unused pages after a delay, but only in the course of later allocations. A
 /// process that is idle or refuses writes makes few. The calling thread does the work, for about a
 /// quarter of the allocator's arenas per call.
 pub(crate) fn let_allocator_purge() {
-    #[cfg(feature = "raft-kv")]
+    #[cfg(feature = "mimalloc")]
     mimalloc::collect(false);
 }
 
