@@ -253,7 +253,8 @@ fn only_an_exact_copy_gets_a_deadline_from_a_clock_that_may_be_behind() {
         let mut scratch = KvStore::default();
         store.accept(2);
         store.apply_at(1, KvCommand::MSet(vec![("a".into(), "1".into())]));
-        let (key, after) = ("a".into(), second.times(60));
+        let key = "a".into();
+        let after = second.times(60);
         store.apply_at(2, KvCommand::Expire { key, after });
         store.elapsed(entry_id(1, 3), Span(0));
 
