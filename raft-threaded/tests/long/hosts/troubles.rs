@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use raft_core::replica::Described;
 use raft_core::{GroupId, NodeId};
 use raft_threaded::{Force, HealthIssue};
 
@@ -11,7 +12,8 @@ use crate::support::eventually;
 
 /// Lets a snapshot of group 0 on host 1 fail, and returns its trouble.
 fn fail_snapshot(hosts: &Hosts) -> HealthIssue {
-    hosts.add(1, 0, 1);
+    // No session: its end is a later entry, and a new replica is loading until that is applied.
+    eventually("a write", || hosts.client(1, 0).propose(Described(1)).ok());
     hosts.probes[&1].has_no_image.store(true, Ordering::SeqCst);
     hosts.client(1, 0).snapshot().unwrap_err();
     let trouble = hosts.group(1, 0).trouble.unwrap();
