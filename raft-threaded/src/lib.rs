@@ -193,7 +193,7 @@ pub use self::host::options::HostOptions;
 pub use self::host::start::{init_first_host, init_host};
 pub use self::net::password::{Password, PasswordError};
 #[cfg(feature = "tls")]
-pub use self::net::tls::TlsOptions;
+pub use self::net::tls::{Secret, SecretError, SecretRound, TlsOptions};
 #[doc(hidden)]
 pub use self::remote::check_client_frames;
 pub use self::remote::{

@@ -45,6 +45,12 @@ pub(crate) enum Advised {
     ClientMemory,
     /// Encrypt the connections between nodes.
     Encrypt,
+    /// Give a node the secret of its cluster.
+    Secret,
+    /// Require a password from clients.
+    Password,
+    /// Declare that only trusted machines reach a port.
+    TrustNetwork,
 }
 
 impl Advised {
@@ -73,6 +79,9 @@ impl Advised {
             Self::Salvage => "`raft-kv wal salvage`",
             Self::ClientMemory => "`--client-memory-mib`",
             Self::Encrypt => "`--tls-ca`",
+            Self::Secret => "`--secret-file`, which `raft-kv secret FILE` creates",
+            Self::Password => "`--require-pass-file`",
+            Self::TrustNetwork => "`--trusted-network`",
         };
         f.write_str(command)
     }
@@ -94,6 +103,9 @@ impl Advised {
             Self::Salvage => "`salvage`",
             Self::ClientMemory => "`memory_bytes_max`",
             Self::Encrypt => "`ServerOptions::tls`",
+            Self::Secret => "the option `secret`, with the feature `tls`",
+            Self::Password => "the option `password`",
+            Self::TrustNetwork => "the option `trusts_network`",
         }
     }
 }

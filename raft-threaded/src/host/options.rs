@@ -11,8 +11,9 @@ use raft_core::groups::GroupsOptions;
 use raft_core::wal::SharedWalOptions;
 use raft_core::{ADDRESS_BYTES_MAX, GroupId, NodeId, Options, Span};
 
+use crate::net::security::Credentials;
 #[cfg(feature = "tls")]
-use crate::net::tls::TlsOptions;
+use crate::net::tls::{Secret, TlsOptions};
 use crate::runtime::hosted::DeletionHook;
 use crate::types::address::{is_one_place, parse_address};
 
@@ -31,11 +32,22 @@ pub struct HostOptions {
     /// This adds to the hosts in the data folder, and replaces their addresses. Only
     /// [`Host::set_hosts`](crate::Host::set_hosts) forgets a host, or adds a forgotten one again.
     pub hosts: BTreeMap<NodeId, String>,
-    /// Encryption of connections, and authentication of hosts.
+    /// The secret that all nodes share, which authenticates peers and encrypts their connections.
     ///
-    /// Default none: every machine that reaches the ports is trusted, and traffic can be read on the way.
+    /// Default: none. Beyond loopback, the start then needs `tls` or `trusts_network`.
+    #[cfg(feature = "tls")]
+    pub secret: Option<Secret>,
+    /// Certificates, which encrypt the client ports. Without a `secret`, they also authenticate
+    /// peers and encrypt their connections.
+    ///
+    /// Default: none.
     #[cfg(feature = "tls")]
     pub tls: Option<TlsOptions>,
+    /// Allows plain connections with peers beyond loopback. Every machine that reaches the port, or
+    /// takes the address of a peer, can then read and change all data.
+    ///
+    /// Default: false.
+    pub trusts_network: bool,
     /// Tunables of each replica; times are in nanoseconds.
     pub node: Options,
     /// The budgets that all replicas share. The host sets `pulse_interval` and `link_timeout` to the heartbeat interval and the
@@ -70,7 +82,10 @@ impl HostOptions {
             hosts,
             repeated,
             #[cfg(feature = "tls")]
+            secret: None,
+            #[cfg(feature = "tls")]
             tls: None,
+            trusts_network: false,
             node: Options::default(),
             groups: GroupsOptions::default(),
             log: SharedWalOptions::default(),
@@ -95,6 +110,16 @@ impl HostOptions {
     /// not call the function.
     pub fn on_deleted(&mut self, remove_files: impl Fn(GroupId) + Send + Sync + 'static) {
         self.on_deleted = DeletionHook::new(remove_files);
+    }
+
+    pub(crate) const fn credentials(&self) -> Credentials<'_> {
+        Credentials {
+            #[cfg(feature = "tls")]
+            tls: self.tls.as_ref(),
+            #[cfg(feature = "tls")]
+            secret: self.secret.as_ref(),
+            ..Credentials::plain(self.trusts_network)
+        }
     }
 }
 

@@ -26,7 +26,7 @@ use crate::base::inbox::{Outlet, Wakeup, inbox};
 use crate::base::random::random;
 use crate::base::threads::spawn;
 use crate::net::listener::{Listener, listen};
-use crate::net::stream::Security;
+use crate::net::security::Security;
 use crate::runtime::hosted::{Replicas, Setup, call_limits};
 use crate::runtime::main_loop::io::Io;
 use crate::runtime::main_loop::{MainLoop, TCP_TOKENS, threads};
@@ -74,6 +74,17 @@ impl<'a> Medium<'a> {
         match self {
             Self::Tcp => AddressForm::Socket,
             Self::Custom(_) => AddressForm::Opaque,
+        }
+    }
+
+    fn security(&self, options: &HostOptions, node: NodeId) -> Result<Security, StartError> {
+        let credentials = options.credentials();
+        match self {
+            Self::Tcp => {
+                credentials.check_peer_port(options.listen)?;
+                credentials.load(|| Ok(node))
+            }
+            Self::Custom(_) => credentials.load_for_clients(),
         }
     }
 
@@ -163,6 +174,7 @@ where
     /// # Errors
     ///
     /// If the folder is in use or holds no usable log of a host, if the address is in use, or if an option is invalid.
+    /// Beyond loopback, also if the options have no secret, no certificates and no trusted network.
     pub fn start(
         options: HostOptions,
         machine: impl Fn(GroupId) -> Option<S> + Send + Sync + 'static,
@@ -176,8 +188,8 @@ where
     /// ones, which all groups share.
     ///
     /// The addresses in [`HostOptions::hosts`] can be any text of 1 to 1,024 bytes.
-    /// [`HostOptions::listen`] is ignored. The TLS options apply only to client ports: the
-    /// transport has to encrypt messages and authenticate hosts.
+    /// [`HostOptions::listen`] is ignored. The transport has to encrypt messages and authenticate
+    /// hosts: certificates apply only to client ports, and a secret is refused.
     ///
     /// # Errors
     ///
@@ -208,7 +220,7 @@ where
         let mut disk = open_host(data)?;
         let unusable = |error| log_error(data, error);
         let (node, cluster) = SharedWal::peek(&mut disk).map_err(unusable)?;
-        let security = security(&options, node)?;
+        let security = medium.security(&options, node)?;
         let mut stored = StoredHosts::read(data).map_err(|error| StartError::data(data, error))?;
         let hosts_file = HostsFile::new(data, stored.clone());
         // The program may have had another kind of transport.
@@ -457,21 +469,4 @@ fn open_host(data: &Path) -> Result<FileDisk, StartError> {
         }
         opened => opened,
     }
-}
-
-/// Loads the keys of this host if TLS is configured. Otherwise its connections are neither encrypted nor authenticated.
-#[cfg_attr(
-    not(feature = "tls"),
-    expect(
-        unused_variables,
-        clippy::unnecessary_wraps,
-        reason = "there are no keys"
-    )
-)]
-fn security(options: &HostOptions, node: NodeId) -> Result<Security, StartError> {
-    #[cfg(feature = "tls")]
-    if let Some(tls) = options.tls.clone() {
-        return Ok(tls.keys(node)?.into());
-    }
-    Ok(Security::default())
 }

@@ -9,6 +9,7 @@ use crate::kv::port::connection::access::Access;
 use crate::kv::port::{ClientLimits, RespFront};
 use crate::kv::store::{KvQuery, KvStore};
 use crate::net::listener::listen;
+use crate::net::security::{check_client_port, check_password};
 use crate::types::error::{ClientError, StartError, StopError};
 use crate::types::status::ServerStatus;
 use crate::{PeersError, Server, ServerOptions};
@@ -28,6 +29,22 @@ pub struct KvOptions {
     pub access: Access,
 }
 
+impl KvOptions {
+    /// Checks that neither port admits strangers, as the start does.
+    ///
+    /// # Errors
+    ///
+    /// If a port beyond loopback is unprotected and its network is not trusted, or if a password is
+    /// the secret.
+    pub fn check_ports(&self) -> Result<(), StartError> {
+        let credentials = self.server.credentials();
+        let password = self.access.password.as_ref();
+        credentials.check_peer_port(self.server.listen)?;
+        check_client_port(self.clients, password, self.access.trusts_network)?;
+        check_password(password, credentials.secret)
+    }
+}
+
 /// A running node of a replicated key-value store.
 #[derive(Debug)]
 pub struct KvServer {
@@ -40,7 +57,8 @@ impl KvServer {
     ///
     /// # Errors
     ///
-    /// Returns the errors of [`Server::start`], or an error if the client address is in use.
+    /// Returns the errors of [`Server::start`] and [`KvOptions::check_ports`], or an error if the
+    /// client address is in use.
     pub fn start(options: KvOptions) -> Result<Self, StartError> {
         Self::start_with(options, &ClientLimits::default())
     }
@@ -51,6 +69,7 @@ impl KvServer {
     ///
     /// Returns the errors of [`Self::start`].
     pub fn start_with(options: KvOptions, limits: &ClientLimits) -> Result<Self, StartError> {
+        options.check_ports()?;
         let listener = listen(options.clients, "clients")?;
         let server = options.server;
         let access = options.access;

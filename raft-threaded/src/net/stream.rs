@@ -1,92 +1,10 @@
 //! Connections with or without TLS, over blocking and non-blocking sockets.
 
-use std::fmt;
 use std::io::{self, ErrorKind, IoSlice, Read, Write};
-use std::net::SocketAddr;
-use std::sync::{Arc, Mutex};
 
 use raft_core::NodeId;
-use raft_core::collections::VecMap;
 
-use crate::base::mutex::lock;
-use crate::net::tls::{Keys, Session};
-use crate::types::status::CertificateStatus;
-
-/// The TLS keys for connections; none by default.
-#[derive(Clone, Default)]
-pub(crate) struct Security {
-    keys: Option<Arc<Keys>>,
-    /// The latest address of each peer.
-    peers: Arc<Mutex<VecMap<NodeId, SocketAddr>>>,
-}
-
-impl fmt::Debug for Security {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let kind = if self.keys.is_some() { "Tls" } else { "None" };
-        f.write_str(kind)
-    }
-}
-
-#[cfg(feature = "tls")]
-impl From<Keys> for Security {
-    fn from(keys: Keys) -> Self {
-        Self {
-            keys: Some(Arc::new(keys)),
-            peers: Arc::default(),
-        }
-    }
-}
-
-impl Security {
-    pub(crate) const fn encrypts(&self) -> bool {
-        self.keys.is_some()
-    }
-
-    /// Returns the status of the certificates, if there are any.
-    pub(crate) fn certificates(&self) -> Option<CertificateStatus> {
-        self.keys.as_deref().map(Keys::status)
-    }
-
-    fn wrap<S>(
-        &self,
-        socket: S,
-        session: impl FnOnce(&Keys) -> io::Result<Session>,
-    ) -> io::Result<Stream<S>> {
-        let session = self.keys.as_deref().map(session).transpose()?;
-        Ok(Stream { socket, session })
-    }
-
-    /// Returns the latest address of each peer.
-    pub(crate) fn peers(&self) -> Vec<SocketAddr> {
-        lock(&self.peers).values().copied().collect()
-    }
-
-    /// Wraps a connection to a node, which must authenticate as `node`.
-    pub(crate) fn dial<S>(
-        &self,
-        socket: S,
-        node: NodeId,
-        address: SocketAddr,
-    ) -> io::Result<Stream<S>> {
-        lock(&self.peers).insert(node, address);
-        self.wrap(socket, |keys| keys.dial(node))
-    }
-
-    /// Wraps a connection to an unknown node, which must authenticate as any node.
-    pub(crate) fn inquire<S>(&self, socket: S) -> io::Result<Stream<S>> {
-        self.wrap(socket, Keys::inquire)
-    }
-
-    /// Wraps a connection from a peer, which must authenticate as a node.
-    pub(crate) fn accept_peer<S>(&self, socket: S) -> io::Result<Stream<S>> {
-        self.wrap(socket, Keys::accept_peer)
-    }
-
-    /// Wraps a connection from a client, which need not authenticate.
-    pub(crate) fn accept_client<S>(&self, socket: S) -> io::Result<Stream<S>> {
-        self.wrap(socket, Keys::accept_client)
-    }
-}
+use crate::net::tls::Session;
 
 /// Performs an operation on a non-blocking socket, again if a signal interrupts it. Returns `None` if it would block.
 pub(crate) fn non_blocking<T>(mut call: impl FnMut() -> io::Result<T>) -> io::Result<Option<T>> {
@@ -111,6 +29,11 @@ impl<S> Stream<S> {
         Self { socket, session }
     }
 
+    /// Sets the session of a connection from which nothing has been read yet.
+    pub(crate) fn begin(&mut self, session: Option<Session>) {
+        self.session = session;
+    }
+
     /// Replaces the socket by another form of it.
     pub(crate) fn map<T>(self, change: impl FnOnce(S) -> io::Result<T>) -> io::Result<Stream<T>> {
         let socket = change(self.socket)?;
@@ -129,6 +52,11 @@ impl<S> Stream<S> {
     /// Returns whether the connection uses TLS. If so, a short read does not mean that the socket is drained.
     pub(crate) const fn is_encrypted(&self) -> bool {
         self.session.is_some()
+    }
+
+    /// Returns whether the remote end has to prove the secret of the cluster.
+    pub(crate) fn needs_secret(&self) -> bool {
+        self.session.as_ref().is_some_and(Session::needs_secret)
     }
 
     /// Returns whether the remote end turned out not to use TLS, although this end does.
@@ -152,7 +80,7 @@ impl<S> Stream<S> {
         self.session.as_ref().is_some_and(Session::has_unsent)
     }
 
-    /// Checks that the certificate of the remote end belongs to `node`. Always succeeds without TLS.
+    /// Checks that the certificate of the remote end belongs to `node`. Always succeeds without certificates.
     pub(crate) fn check_node(&self, node: NodeId) -> io::Result<()> {
         match &self.session {
             Some(session) => session.check_node(node),

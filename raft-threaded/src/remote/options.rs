@@ -32,11 +32,16 @@ const PATIENCE_MAX: Duration = Duration::from_secs(365 * 86_400);
 pub struct ClientPort {
     /// The address to listen on.
     pub listen: SocketAddr,
-    /// The password that clients must send. Without one, every host that reaches the port may send commands, and the
-    /// server warns if a client sends one. Connections end within about two seconds if their password is removed from its file.
+    /// The password that clients must send. Connections end within about two seconds if their password is
+    /// removed from its file.
     ///
-    /// Default: none.
+    /// Default: none. Beyond loopback, the port then needs `trusts_network`.
     pub password: Option<Password>,
+    /// Allows a port beyond loopback without a password. Every machine that reaches it can then send
+    /// commands and queries.
+    ///
+    /// Default: false.
+    pub trusts_network: bool,
     /// The password of a [`RemoteAdmin`](crate::RemoteAdmin), which must differ from that of clients. It also allows commands
     /// and queries.
     ///
@@ -97,6 +102,7 @@ impl ClientPort {
         Self {
             listen,
             password: None,
+            trusts_network: false,
             admin_password: None,
             advertise: None,
             clients_max: 1_024,

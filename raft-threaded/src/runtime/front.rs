@@ -14,7 +14,7 @@ use raft_core::replica::{Replica, StateMachine};
 use raft_core::{Member, RequestId, Time};
 
 use crate::base::inbox::Wakeup;
-use crate::net::stream::Security;
+use crate::net::security::Security;
 use crate::runtime::request::{Answer, Request, RequestIds};
 use crate::types::error::ClientError;
 use crate::types::status::ServerStatus;

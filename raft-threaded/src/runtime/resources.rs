@@ -17,7 +17,7 @@ use crate::base::mutex::lock;
 use crate::base::process::{let_allocator_purge, memory_bytes, memory_limit_bytes};
 use crate::base::threads::spawn;
 use crate::net::certificate_expiry::Expiry;
-use crate::net::stream::Security;
+use crate::net::security::Security;
 use crate::storage::disk::file::{FileDisk, space_of};
 use crate::storage::disk::lock::Tenure;
 use crate::storage::folder::saved_recordings::Cause;

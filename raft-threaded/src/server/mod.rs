@@ -33,9 +33,9 @@ use crate::base::clock;
 use crate::base::inbox::{self, Wakeup};
 use crate::base::threads::spawn;
 use crate::net::listener::listen;
-use crate::net::stream::Security;
+use crate::net::security::{Credentials, Security};
 #[cfg(feature = "tls")]
-use crate::net::tls::TlsOptions;
+use crate::net::tls::{Secret, TlsOptions};
 use crate::runtime::front::{Front, NoFront};
 use crate::runtime::group::calls::{Call, FormationCall};
 use crate::runtime::leadership::LeadershipEvents;
@@ -49,10 +49,8 @@ use crate::server::client::Client;
 use crate::server::ports::Ports;
 use crate::server::start::{LOG_EVENTS_WAITING, ServerHandle, poller, start_replica, versions};
 use crate::storage::disk::file::FileDisk;
-#[cfg(feature = "tls")]
-use crate::storage::folder::identity_of;
 use crate::storage::folder::recordings::{RecordError, save_recording};
-use crate::storage::folder::{open, recovery};
+use crate::storage::folder::{identity_of, open, recovery};
 use crate::storage::log::writer::{self, LogWork};
 use crate::storage::snapshots::{AbortableStore, SnapshotThreads};
 use crate::transport::custom::CustomTransport;
@@ -83,11 +81,22 @@ pub struct ServerOptions {
     pub data: PathBuf,
     /// The address to listen on for peers. Peers connect to the address in the configuration.
     pub listen: SocketAddr,
-    /// Encryption of connections, and authentication of peers.
+    /// The secret that all nodes share, which authenticates peers and encrypts their connections.
     ///
-    /// Default none: every host that reaches the ports is trusted, and traffic can be read on the way.
+    /// Default: none. Beyond loopback, the start then needs `tls` or `trusts_network`.
+    #[cfg(feature = "tls")]
+    pub secret: Option<Secret>,
+    /// Certificates, which encrypt the client ports. Without a `secret`, they also authenticate
+    /// peers and encrypt their connections.
+    ///
+    /// Default: none.
     #[cfg(feature = "tls")]
     pub tls: Option<TlsOptions>,
+    /// Allows plain connections with peers beyond loopback. Every machine that reaches the port, or
+    /// takes the address of a peer, can then read and change all data.
+    ///
+    /// Default: false.
+    pub trusts_network: bool,
     /// Tunables of the node; times are in nanoseconds.
     pub node: Options,
     /// Tunables of the log.
@@ -102,19 +111,23 @@ impl ServerOptions {
             data: data.into(),
             listen,
             #[cfg(feature = "tls")]
+            secret: None,
+            #[cfg(feature = "tls")]
             tls: None,
+            trusts_network: false,
             node: Options::default(),
             log: WalOptions::default(),
         }
     }
 
-    fn security(&self) -> Result<Security, StartError> {
-        #[cfg(feature = "tls")]
-        if let Some(tls) = self.tls.clone() {
-            let node = identity_of(&self.data)?.member.node;
-            return Ok(tls.keys(node)?.into());
+    pub(crate) const fn credentials(&self) -> Credentials<'_> {
+        Credentials {
+            #[cfg(feature = "tls")]
+            tls: self.tls.as_ref(),
+            #[cfg(feature = "tls")]
+            secret: self.secret.as_ref(),
+            ..Credentials::plain(self.trusts_network)
         }
-        Ok(Security::default())
     }
 }
 
@@ -155,15 +168,17 @@ where
     ///
     /// # Errors
     ///
-    /// If the folder is in use or holds no usable log, or if the address is in use.
+    /// If the folder is in use or holds no usable log, or if the address is in use. Beyond
+    /// loopback, also if the options have no secret, no certificates and no trusted network.
     pub fn start(options: ServerOptions, machine: S) -> Result<Self, StartError> {
         Self::start_with_front(options, machine, NoFront)
     }
 
     /// Starts a server over a custom transport, for example HTTP. `connect` receives the mailbox
     /// for incoming messages and returns the transport for outgoing ones. [`ServerOptions::listen`]
-    /// and the encryption options are ignored. The addresses of the nodes can have any form that
-    /// the transport understands.
+    /// is ignored, and the addresses of the nodes can have any form that the transport understands.
+    /// The transport has to encrypt messages and authenticate peers: certificates apply only to
+    /// client ports, and a secret is refused.
     ///
     /// `examples/http.rs` is a complete transport.
     ///
@@ -176,7 +191,7 @@ where
         connect: impl FnOnce(Mailbox) -> io::Result<T>,
     ) -> Result<Self, StartError> {
         let letter_bytes_max = frame_bytes_max(&options.node);
-        let security = Security::default();
+        let security = options.credentials().load_for_clients()?;
         Self::start_over(options, machine, NoFront, security, |own, _, wakeup| {
             let post = CustomTransport::open(own, letter_bytes_max, wakeup, connect);
             let post = post.map_err(StartError::system("cannot set up the transport"))?;
@@ -189,7 +204,9 @@ where
         machine: S,
         mut front: F,
     ) -> Result<Self, StartError> {
-        let security = options.security()?;
+        let credentials = options.credentials();
+        credentials.check_peer_port(options.listen)?;
+        let security = credentials.load(|| Ok(identity_of(&options.data)?.member.node))?;
         // Listen before opening the log: a start that fails because the port is in use must not consume a boot
         // number.
         let listener = listen(options.listen, "peers")?;
@@ -318,14 +335,15 @@ where
     ///
     /// ```no_run
     /// use raft_core::{NodeId, PeerList};
-    /// use raft_threaded::{Server, ServerOptions, init_if_empty, parse_nodes};
+    /// use raft_threaded::{Secret, Server, ServerOptions, init_if_empty, parse_nodes};
     /// # use raft_core::replica::Serde;
     /// # mod counter { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/server/counter.rs")); }
     /// # use counter::Counter;
     ///
     /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// let nodes = parse_nodes("1=db1:7101,2=db2:7101,3=db3:7101")?;
-    /// let options = ServerOptions::new("data", "0.0.0.0:7101".parse()?);
+    /// let mut options = ServerOptions::new("data", "0.0.0.0:7101".parse()?);
+    /// options.secret = Some(Secret::from_file("secret")?);
     /// init_if_empty(NodeId(2), &options.data)?;
     /// let server = Server::start(options, Counter::default())?;
     /// server.set_peers(PeerList::new(nodes).form_cluster().replace_lost())?;

@@ -9,7 +9,7 @@ use raft_core::remote::Port;
 
 use crate::base::inbox::Wakeup;
 use crate::base::mutex::lock;
-use crate::net::stream::Security;
+use crate::net::security::Security;
 use crate::types::status::ServerStatus;
 
 /// Counters of all client ports of a server.
@@ -93,13 +93,13 @@ impl Ports {
         }
     }
 
-    /// Warns if the peer port bypasses the password of clients. On a loopback address, other users of the machine can.
+    /// Warns if the peer port bypasses the password of clients, as it may on loopback or in a trusted network.
     pub(crate) fn warn_of_open_peer_port(&self) {
-        if let Some(address) = self.peers.filter(|_| !self.security.encrypts()) {
+        if let Some(address) = self.peers.filter(|_| self.security.accepts_plain_peers()) {
             tracing::warn!(
                 %address,
-                "the password does not protect the peer port: without TLS, anybody who reaches it can read and change \
-                 all data; turn on TLS, or let only the other nodes reach it"
+                "the password does not protect the peer port: anybody who reaches it can read and change all data; \
+                 give all nodes the same secret"
             );
         }
     }

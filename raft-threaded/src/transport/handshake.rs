@@ -96,7 +96,7 @@ pub enum HelloError {
     NotAPeer,
     /// The dialer uses TLS, but this node does not.
     #[error(
-        "expected a plain connection, received a TLS handshake: start all nodes with {}, or none",
+        "expected a plain connection, received a TLS handshake: start all nodes with the same secret, or with {}, or none",
         Advised::Encrypt
     )]
     Encrypted,

@@ -151,6 +151,40 @@ pub enum StartError {
         /// The error of the operating system.
         error: io::Error,
     },
+    /// The port for peers is beyond loopback, and would admit strangers.
+    #[error(
+        "any machine that reaches the port for peers, {address}, could read and change all data. Give all nodes the \
+         same secret ({secret}) or certificates ({tls}), listen on 127.0.0.1, or declare the network trusted \
+         ({trust}). A cluster that runs without security needs that declaration until it requires a secret",
+        secret = Advised::Secret,
+        tls = Advised::Encrypt,
+        trust = Advised::TrustNetwork
+    )]
+    OpenPeerPort {
+        /// The address of the port.
+        address: SocketAddr,
+    },
+    /// A port for clients is beyond loopback, and has no password.
+    #[error(
+        "any machine that reaches the port for clients, {address}, could read and change all data, also with TLS. \
+         Require a password ({password}), listen on 127.0.0.1, or declare the network trusted ({trust})",
+        password = Advised::Password,
+        trust = Advised::TrustNetwork
+    )]
+    OpenClientPort {
+        /// The address of the port.
+        address: SocketAddr,
+    },
+    /// A password of clients is the secret of the nodes.
+    #[error(
+        "a password is the secret of the nodes, so each client could act as a node; use another password"
+    )]
+    SecretIsPassword,
+    /// A secret was given together with a custom transport.
+    #[error(
+        "a custom transport does not use the secret; remove it, and authenticate peers in the transport"
+    )]
+    SecretWithTransport,
     /// A file of keys or certificates cannot be used.
     #[error("{file}: {error}")]
     Tls {

@@ -102,7 +102,7 @@ fn a_password_without_tls_warns_of_the_peer_port() {
         node.start();
         wait_for_log(&cluster, 0, "serving");
         let said = cluster.nodes[0].log();
-        let warns = |line: &str| line.contains("WARN") && line.contains("peer port: without TLS");
+        let warns = |line: &str| line.contains("WARN") && line.contains("protect the peer port");
         assert_eq!(said.lines().any(warns), has_password && !has_tls, "{said}");
     }
 }
@@ -112,7 +112,7 @@ fn an_embedded_client_port_with_a_password_warns_of_the_peer_port() {
     let folder = tempfile::tempdir().unwrap();
     init_joiner(NodeId(1), folder.path()).unwrap();
     let peers = SocketAddr::from((Ipv4Addr::LOCALHOST, free_port()));
-    let warning = format!("other nodes reach it address={peers}");
+    let warning = format!("the same secret address={peers}");
     log();
     let options = ServerOptions::new(folder.path(), peers);
     let server = Server::start(options, Counter::default()).unwrap();

@@ -10,6 +10,7 @@ mod proto {
 }
 
 use std::error::Error;
+use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
@@ -44,6 +45,9 @@ struct Arguments {
     /// Create the cluster from this database, on the given node or the first one, and exit
     #[arg(long, value_name = "FILE")]
     import: Option<PathBuf>,
+    /// Listen beyond loopback, although every machine that reaches the port can change all data
+    #[arg(long)]
+    trusted_network: bool,
 }
 
 fn main() -> ExitCode {
@@ -74,7 +78,7 @@ fn run(arguments: Arguments) -> Result<()> {
             println!("created cluster {} on node {node}", imported.cluster);
             return Ok(());
         }
-        let server = start(node, address, &folder)?;
+        let server = start(node, listen(address, arguments.trusted_network)?, &folder)?;
         // From here on, the nodes form their cluster, follow new addresses and replace lost disks.
         server.set_peers(list.clone())?;
         servers.push(server);
@@ -82,10 +86,21 @@ fn run(arguments: Arguments) -> Result<()> {
     Ok(servers.into_iter().try_for_each(Server::wait)?)
 }
 
-/// Starts a node, and serves its clients and peers.
-fn start(node: NodeId, address: &str, folder: &Path) -> Result<Server<Store>> {
-    let socket = std::net::TcpListener::bind(address)?;
+/// Opens the port of a node. The library cannot protect a custom transport, and this one
+/// authenticates nobody, so it serves other machines only if they are declared trusted.
+fn listen(address: &str, trusts_network: bool) -> Result<TcpListener> {
+    let socket = TcpListener::bind(address)?;
+    if !socket.local_addr()?.ip().is_loopback() && !trusts_network {
+        let why = "any machine that reaches it could read and change all data";
+        let advice = "use 127.0.0.1, or add --trusted-network";
+        return Err(format!("cannot listen on {address}: {why}; {advice}").into());
+    }
     socket.set_nonblocking(true)?;
+    Ok(socket)
+}
+
+/// Starts a node, and serves its clients and peers.
+fn start(node: NodeId, socket: TcpListener, folder: &Path) -> Result<Server<Store>> {
     let options = ServerOptions::new(folder.join("raft"), socket.local_addr()?);
     init_if_empty(node, &options.data)?;
     let store = Store::open(folder)?;

@@ -86,8 +86,16 @@ pub(super) fn finish(result: Result<(), Failure>) -> ExitCode {
         (Err(failure), _) => failure,
     };
     eprintln!("raft-kv: {failure}");
-    let is_of_other_node = matches!(failure.downcast_ref(), Some(StartError::WrongNode { .. }));
-    if failure.is::<NotUnderstood>() || is_of_other_node {
+    let needs_other_settings = matches!(
+        failure.downcast_ref(),
+        Some(
+            StartError::WrongNode { .. }
+                | StartError::OpenPeerPort { .. }
+                | StartError::OpenClientPort { .. }
+                | StartError::SecretIsPassword
+        )
+    );
+    if failure.is::<NotUnderstood>() || needs_other_settings {
         ExitCode::from(NOT_UNDERSTOOD)
     } else if failure.is::<OutcomeUnknown>() {
         ExitCode::from(OUTCOME_UNKNOWN)

@@ -35,6 +35,9 @@ mod failure;
 mod glibc;
 mod node;
 mod pages;
+#[expect(dead_code, reason = "the library creates the folders")]
+#[path = "../../storage/disk/private.rs"]
+mod private;
 mod request;
 mod stream;
 #[path = "../../base/text.rs"]
@@ -46,7 +49,9 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 
-use self::commands::{backup, check, cluster, init, members, record, solo_reset, status, top, wal};
+use self::commands::{
+    backup, check, cluster, init, members, record, secret, solo_reset, status, top, wal,
+};
 use self::failure::{finish, note_output};
 use self::node::{local, serve};
 use self::request::target::Target;
@@ -85,6 +90,8 @@ enum Verb {
     /// Create a new cluster.
     #[command(mut_arg("to", of_waiting_node), mut_arg("timeout", |timeout| timeout.requires("to")))]
     Init(init::Arguments),
+    /// Create a secret for the nodes of a cluster, or a password.
+    Secret(secret::Arguments),
     /// Run one node of a cluster.
     Serve(Box<serve::Arguments>),
     /// Show the status of a running node.
@@ -250,6 +257,7 @@ fn main() -> ExitCode {
     finish(match verb {
         Verb::Local(arguments) => local::run(&arguments),
         Verb::Init(arguments) => init::run(&arguments),
+        Verb::Secret(arguments) => secret::run(&arguments),
         Verb::Serve(arguments) => serve::run(arguments),
         Verb::Status(arguments) => status::run(&arguments),
         Verb::Top(arguments) => top::run(&arguments),

@@ -54,7 +54,7 @@ use crate::kv::parse::{Item, Local, Parsed, Program};
 use crate::kv::resp::Reply;
 use crate::kv::store::{KvCommand, KvReply, KvStore, Step};
 use crate::net::listener::Listener;
-use crate::net::stream::Security;
+use crate::net::security::Security;
 use crate::runtime::front::{FRONT_TOKENS, Front, Peers, Served};
 use crate::runtime::request::{AdminOutcome, Answer, Request, RequestIds};
 use crate::types::error::ClientError;

@@ -73,7 +73,7 @@ impl RespFront {
     /// Returns the connection to evict if the reserve is full, and from when that is allowed.
     fn next_evicted(&self) -> Option<(Token, Time)> {
         let ranked = self.reserved().map(|(token, connection)| {
-            let is_silent = connection.last_command.is_empty() && !self.security.encrypts();
+            let is_silent = connection.last_command.is_empty() && !self.security.encrypts_clients();
             match connection.place {
                 Place::Stranger(since) if is_silent => (false, since + SILENT_GRACE, token),
                 Place::Stranger(since) => (false, since + GRACE, token),

@@ -2,12 +2,34 @@
 
 use std::io::{self, ErrorKind, IoSlice, Read, Write};
 use std::path::Path;
+use std::sync::Arc;
 
 use raft_core::NodeId;
 
+use crate::types::error::StartError;
 use crate::types::status::CertificateStatus;
 
+pub(crate) enum TlsOptions {}
+
 pub(crate) enum Keys {}
+
+#[derive(Clone)]
+pub(crate) enum SecretKey {}
+
+#[derive(Clone)]
+pub(crate) struct Secret {
+    pub(crate) key: Arc<SecretKey>,
+    pub(crate) round: SecretRound,
+    pub(crate) old: Option<Arc<SecretKey>>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(dead_code, reason = "there is no secret")]
+pub(crate) enum SecretRound {
+    Accept,
+    Dial,
+    Require,
+}
 
 #[derive(Debug)]
 pub(crate) enum Session {}
@@ -19,6 +41,26 @@ macro_rules! never_called {
             match *self {}
         }
     )*};
+}
+
+impl TlsOptions {
+    never_called! {
+        keys(Option<NodeId>) -> Result<Keys, StartError>;
+    }
+}
+
+impl Secret {
+    pub(crate) fn texts(&self) -> std::iter::Empty<&str> {
+        match *self.key {}
+    }
+}
+
+impl SecretKey {
+    never_called! {
+        dial() -> io::Result<Session>;
+        accept() -> io::Result<Session>;
+        is_asked_for(&[u8]) -> Option<bool>;
+    }
 }
 
 impl Keys {
@@ -41,6 +83,7 @@ impl Session {
         read(&mut impl Read, &mut [u8]) -> io::Result<usize>;
         write(&mut impl Write, &[IoSlice<'_>]) -> io::Result<usize>;
         send(&mut impl Write) -> io::Result<()>;
+        needs_secret() -> bool;
         found_plain_data() -> bool;
         was_refused() -> bool;
         is_shaking_hands() -> bool;

@@ -3,12 +3,14 @@
 //! All nodes have certificates of the same authority. Peers authenticate each other: a node's certificate must be
 //! valid for the name `raft-node-ID` with the id that it claims, so the key of one node cannot be used to impersonate
 //! another. Clients also check the certificate, which is why it should be valid for the host name, too; clients have
-//! no certificates.
+//! no certificates. Peers that share a [`secret`] use that instead.
 //!
-//! Invariant: messages from peers are processed only after the peer has presented a valid certificate.
+//! Invariant: messages from peers are processed only after the peer has presented a valid certificate, or proved
+//! the secret.
 
 mod certificates;
 mod pem;
+mod secret;
 mod session;
 
 use std::io::{self, ErrorKind};
@@ -31,6 +33,8 @@ use tracing::warn;
 
 use self::certificates::{earliest_end, fingerprint, roots_of, start_of};
 use self::pem::{read_certificates, read_key};
+pub(crate) use self::secret::SecretKey;
+pub use self::secret::{Secret, SecretError, SecretRound};
 pub(crate) use self::session::Session;
 use self::session::{PeerRefusal, explain, explain_at_port, explain_to_client, plain_name};
 use crate::base::watched_file::{Reloaded, Source};
@@ -46,11 +50,13 @@ pub struct TlsOptions {
     pub ca: PathBuf,
     /// The node's certificate, followed by any intermediate certificates. It must be valid for the name
     /// `raft-node-ID`, and for the host's names if clients connect with TLS. If it restricts its use, it must allow
-    /// both server and client authentication.
+    /// both server and client authentication. Beside a [`Secret`], only clients check it.
     pub certificate: PathBuf,
     /// The certificate's private key.
     pub key: PathBuf,
 }
+
+const OWN_EXPIRED: &str = "it has expired: renew it, or correct the clock";
 
 /// The start of the name for which the certificate of a node must be valid.
 const NODE_NAME: &str = "raft-node-";
@@ -68,7 +74,8 @@ pub(crate) struct Keys {
 
 struct KeyFiles {
     options: TlsOptions,
-    node: NodeId,
+    /// The node that the certificate authenticates to its peers; `None` if only clients see it.
+    node: Option<NodeId>,
 }
 
 #[derive(Clone)]
@@ -90,14 +97,16 @@ struct Configs {
 }
 
 impl TlsOptions {
-    /// Loads the files of a node.
-    pub(crate) fn keys(self, node: NodeId) -> Result<Keys, StartError> {
-        let options = self;
+    /// Loads the files. Peers check them only if there is a `node`.
+    pub(crate) fn keys(&self, node: Option<NodeId>) -> Result<Keys, StartError> {
+        let options = self.clone();
         let files = KeyFiles { options, node };
         let keys = Keys {
             files: Reloaded::new(files)?,
         };
-        if let Some(error) = (keys.configs().refusal)() {
+        if node.is_some()
+            && let Some(error) = (keys.configs().refusal)()
+        {
             warn!(
                 error,
                 "other nodes will refuse the certificate of this node"
@@ -106,7 +115,7 @@ impl TlsOptions {
         Ok(keys)
     }
 
-    fn configs(&self, node: NodeId) -> Result<Configs, StartError> {
+    fn configs(&self, node: Option<NodeId>) -> Result<Configs, StartError> {
         let wrong = |file: &Path, error: String| StartError::Tls {
             file: file.to_path_buf(),
             error,
@@ -154,6 +163,10 @@ impl TlsOptions {
         let own = (chain.clone(), Arc::clone(&any_node), Arc::clone(&nodes));
         let ca = self.ca.clone();
         let refusal = move || {
+            let Some(node) = node else {
+                let has_expired = expires.is_some_and(|end| end < UnixTime::now().as_secs());
+                return has_expired.then(|| OWN_EXPIRED.to_string());
+            };
             let (chain, as_server, as_client) = &own;
             let checked = check_own(chain, as_server, &**as_client, node);
             checked.err().map(|error| explain_own(error, &ca))
@@ -220,7 +233,7 @@ fn explain_own(error: rustls::Error, ca: &Path) -> String {
     if let CertificateError::UnknownIssuer | CertificateError::BadSignature = why {
         format!("no authority in {} has signed it", ca.display())
     } else if let CertificateError::Expired | CertificateError::ExpiredContext { .. } = why {
-        "it has expired: renew it, or correct the clock".to_string()
+        OWN_EXPIRED.to_string()
     } else {
         explain(error).to_string()
     }
@@ -484,7 +497,7 @@ mod tests {
         let files = Files::new();
         let other = Files::new();
         files.certify(&files.issuer, "raft-node-1", 4000, 1);
-        let keys = files.options.clone().keys(NodeId(1)).unwrap();
+        let keys = files.options.keys(Some(NodeId(1))).unwrap();
         let first = used(&keys);
         for (checks, issuer, name, year, reason) in [
             (2, &other.issuer, "raft-node-1", 4000, "no authority in "),
@@ -492,7 +505,7 @@ mod tests {
             (4, &files.issuer, "raft-node-1", 2001, "has expired"),
         ] {
             files.certify(issuer, name, year, checks);
-            let refusal = files.options.configs(NodeId(1)).unwrap();
+            let refusal = files.options.configs(Some(NodeId(1))).unwrap();
             let refusal = (refusal.refusal)().unwrap();
             assert!(refusal.contains(reason), "{refusal}");
             assert!(Arc::ptr_eq(&used(&keys), &first), "{refusal}");
@@ -519,10 +532,22 @@ mod tests {
     fn a_certificate_for_clients_only_can_be_renewed() {
         let files = Files::new();
         files.certify(&files.issuer, "db1", 4000, 1);
-        let keys = files.options.clone().keys(NodeId(1)).unwrap();
+        let keys = files.options.keys(Some(NodeId(1))).unwrap();
         let first = used(&keys);
         files.certify(&files.issuer, "db1", 4001, 2);
         assert!(!Arc::ptr_eq(&used(&keys), &first));
+    }
+
+    #[test]
+    fn beside_a_secret_a_certificate_needs_neither_the_name_of_the_node_nor_its_authority() {
+        let files = Files::new();
+        files.certify(&Files::new().issuer, "db1", 4000, 1);
+        let keys = files.options.keys(None).unwrap();
+        assert_eq!(keys.status().refusal, None);
+        let first = used(&keys);
+        files.certify(&files.issuer, "db1", 2001, 2);
+        assert!(Arc::ptr_eq(&used(&keys), &first));
+        assert!(keys.status().unused.unwrap().contains("has expired"));
     }
 
     /// Regression: after a renewal, `status` still reported that peers refused the certificate, which they did not know.
@@ -530,7 +555,7 @@ mod tests {
     fn a_refusal_applies_only_to_the_presented_certificate() {
         let files = Files::new();
         files.certify(&files.issuer, "raft-node-1", 4000, 1);
-        let keys = files.options.clone().keys(NodeId(1)).unwrap();
+        let keys = files.options.keys(Some(NodeId(1))).unwrap();
         let session = keys.dial(NodeId(2)).unwrap();
         let refuse = |session: &Session| {
             let refusals = session.refusals.as_ref().unwrap();

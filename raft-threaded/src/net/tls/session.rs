@@ -127,6 +127,23 @@ pub(super) fn explain_at_port(error: rustls::Error) -> io::Error {
     explain(error)
 }
 
+/// Converts an error of a connection that has to prove the secret into a message for operators.
+#[expect(
+    clippy::wildcard_enum_match_arm,
+    reason = "all other errors keep the message of the library"
+)]
+fn explain_with_secret(error: rustls::Error) -> io::Error {
+    let sentence = match &error {
+        rustls::Error::AlertReceived(AlertDescription::AccessDenied)
+        | rustls::Error::InvalidCertificate(CertificateError::ApplicationVerificationFailure) => {
+            "the two nodes have different secrets".to_string()
+        }
+        error if is_plain(error) => "only one of the two nodes uses a secret".to_string(),
+        error => format!("the remote end does not use the secret: {error}"),
+    };
+    io::Error::new(ErrorKind::InvalidData, sentence)
+}
+
 /// An encrypted connection.
 #[derive(Debug)]
 pub(crate) struct Session {
@@ -134,6 +151,8 @@ pub(crate) struct Session {
     pub(super) explain: fn(rustls::Error) -> io::Error,
     /// Records refusals of this node's certificate, if the remote end is a peer.
     pub(super) refusals: Option<Arc<PeerRefusal>>,
+    /// The remote end proves the secret of the cluster, and has no certificate.
+    needs_secret: bool,
     /// The remote end does not use TLS, so nothing more is sent to it.
     is_plain: bool,
     /// The remote end refused the connection.
@@ -146,9 +165,19 @@ impl Session {
             connection: Box::new(connection.into()),
             explain,
             refusals: None,
+            needs_secret: false,
             is_plain: false,
             is_refused: false,
         }
+    }
+
+    pub(super) fn with_secret(
+        connection: Result<impl Into<Connection>, rustls::Error>,
+    ) -> io::Result<Self> {
+        let mut session = connection.map(Self::new).map_err(explain_with_secret)?;
+        session.explain = explain_with_secret;
+        session.needs_secret = true;
+        Ok(session)
     }
 
     /// Reads decrypted data, and continues the handshake if necessary.
@@ -182,6 +211,10 @@ impl Session {
             Err(error) if error.kind() == ErrorKind::WouldBlock => Ok(()),
             sent => sent,
         }
+    }
+
+    pub(crate) const fn needs_secret(&self) -> bool {
+        self.needs_secret
     }
 
     pub(crate) const fn found_plain_data(&self) -> bool {
@@ -249,6 +282,10 @@ impl Session {
     }
 
     pub(crate) fn check_node(&self, node: NodeId) -> io::Result<()> {
+        // The secret is the same for all nodes.
+        if self.needs_secret {
+            return Ok(());
+        }
         let shown = self.connection.peer_certificates().and_then(<[_]>::first);
         let shown = shown.ok_or_else(|| io::Error::from(ErrorKind::PermissionDenied))?;
         let name = name_of(node);

@@ -31,8 +31,8 @@ use crate::base::inbox::Wakeup;
 use crate::base::log_limit::LogLimit;
 use crate::base::threads::spawn;
 use crate::net::listener::{Listener, accept, listen};
+use crate::net::security::{Security, check_client_port, check_password};
 use crate::net::socket_options::{limit_unsent, prepare_client};
-use crate::net::stream::Security;
 use crate::remote::options::ClientPort;
 use crate::remote::socket::{LISTENER, READ_BYTES, Socket, WAKER, links_of};
 use crate::remote::waiting::{EVENTS_MAX, wait};
@@ -109,6 +109,10 @@ impl<S: SendMachine<Query: Serialize + DeserializeOwned>> Driver<S> {
         counts: Arc<Counts>,
         ports: &Ports,
     ) -> Result<SocketAddr, StartError> {
+        let password = options.password.as_ref();
+        check_client_port(options.listen, password, options.trusts_network)?;
+        check_password(password, ports.security.secret())?;
+        check_password(options.admin_password.as_ref(), ports.security.secret())?;
         if options.password.is_some() || options.admin_password.is_some() {
             ports.warn_of_open_peer_port();
         }

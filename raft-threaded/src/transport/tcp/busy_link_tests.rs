@@ -154,6 +154,8 @@ fn pulses_and_other_groups_pass_a_message_whose_transfer_has_begun() {
 fn pulses_and_other_groups_also_pass_with_tls() {
     use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 
+    use crate::net::security::Credentials;
+
     let folder = tempfile::tempdir().unwrap();
     let file = |name: &str, pem: String| {
         let path = folder.path().join(name);
@@ -174,7 +176,11 @@ fn pulses_and_other_groups_also_pass_with_tls() {
             certificate: file(&format!("{node}.pem"), certificate.pem()),
             key: file(&format!("{node}.key"), key.serialize_pem()),
         };
-        options.keys(NodeId(node)).unwrap().into()
+        let credentials = Credentials {
+            tls: Some(&options),
+            ..Credentials::plain(false)
+        };
+        credentials.load(|| Ok(NodeId(node))).unwrap()
     });
 }
 

@@ -14,7 +14,8 @@ use super::fragments::{FRAGMENT, FragmentError, Reassembly};
 use super::heartbeat_repeater::{HeartbeatRepeater, Timing};
 use crate::net::certificate_expiry::NO_CERTIFICATE;
 use crate::net::frame::{FRAME_HEADER_BYTES, FrameError, first_length, small_frame, take_frame};
-use crate::net::stream::Stream;
+use crate::net::security::Security;
+use crate::net::stream::{Stream, non_blocking};
 use crate::transport::TransportEvent;
 use crate::transport::handshake::{
     Hello, HelloError, Introduction, OPAQUE, Opening, Situation, is_of_later_version, peer_of,
@@ -29,6 +30,8 @@ const TURN_BYTES: usize = 1 << 20;
 #[derive(Debug)]
 pub(super) struct Incoming {
     stream: Stream<TcpStream>,
+    /// Present until the first bytes have shown which session the stream needs.
+    security: Option<Security>,
     buffer: BytesMut,
     /// Whether the latest call of [`Self::read`] got any bytes.
     has_read: bool,
@@ -78,6 +81,9 @@ pub(crate) enum IncomingError {
     /// The dialer does not use TLS, but this node does.
     #[error("{0}")]
     Unsafe(String),
+    /// The dialer did not prove the secret.
+    #[error("{0}")]
+    Secret(String),
     /// The TLS handshake failed, usually because of a certificate.
     #[error("{0}")]
     Distrusted(String),
@@ -121,9 +127,10 @@ pub(super) enum Turn {
 }
 
 impl Incoming {
-    pub(super) fn new(stream: Stream<TcpStream>, since: Time) -> Self {
+    pub(super) fn new(socket: TcpStream, security: Security, since: Time) -> Self {
         Self {
-            stream,
+            stream: Stream::new(socket, None),
+            security: Some(security),
             buffer: BytesMut::new(),
             has_read: false,
             reassembly: Reassembly::default(),
@@ -152,6 +159,9 @@ impl Incoming {
         mut receive: impl FnMut(TransportEvent),
     ) -> Result<Turn, IncomingError> {
         self.has_read = false;
+        if !self.begin_session(scratch)? {
+            return Ok(Turn::Done);
+        }
         let mut taken = 0;
         while taken < TURN_BYTES {
             let read = match self.stream.try_read(scratch) {
@@ -193,6 +203,24 @@ impl Incoming {
             }
         }
         Ok(Turn::More)
+    }
+
+    /// Chooses the session by the first bytes, which stay in the socket. Returns false while there are too few.
+    fn begin_session(&mut self, scratch: &mut [u8]) -> Result<bool, IncomingError> {
+        let Some(security) = &self.security else {
+            return Ok(true);
+        };
+        let first = match non_blocking(|| self.stream.socket().peek(scratch))? {
+            None => return Ok(false),
+            Some(0) => return Err(IncomingError::Closed),
+            Some(count) => &scratch[..count],
+        };
+        let Some(protection) = security.protection_for(first) else {
+            return Ok(false);
+        };
+        self.stream.begin(protection.accept()?);
+        self.security = None;
+        Ok(true)
     }
 
     /// Takes the events of the latest read. Returns a heartbeat or a reply to pass on again, if commands hold up later ones.
@@ -240,7 +268,9 @@ impl Incoming {
     }
 
     fn explain_tls(&self, error: String) -> IncomingError {
-        if self.stream.found_plain_data() {
+        if self.stream.needs_secret() {
+            IncomingError::Secret(error)
+        } else if self.stream.found_plain_data() {
             IncomingError::Unsafe(error)
         } else if self.stream.was_refused() {
             IncomingError::Refused(error)
@@ -394,7 +424,7 @@ impl Incoming {
                 Bytes::from(format!("-ERR {}\r\n", HelloError::NotAPeer))
             }
             // Send it without TLS: a dialer without TLS can read it, and others ignore it.
-            IncomingError::Unsafe(_) => {
+            IncomingError::Unsafe(_) | IncomingError::Secret(_) if self.stream.found_plain_data() => {
                 let _ = self.stream().write(&small_frame(sentence.as_bytes()));
                 return;
             }
@@ -402,6 +432,8 @@ impl Incoming {
             | IncomingError::Told
             | IncomingError::Silent
             // The dialer has received a TLS alert.
+            | IncomingError::Unsafe(_)
+            | IncomingError::Secret(_)
             | IncomingError::Distrusted(_)
             | IncomingError::Nameless
             | IncomingError::Refused(_)
@@ -428,7 +460,6 @@ mod tests {
 
     use super::*;
     use crate::base::fixtures::assert_matches;
-    use crate::net::stream::Security;
     use crate::transport::fixtures::{
         envelope, frame, hello, identity, introduction, listener, member,
     };
@@ -451,8 +482,7 @@ mod tests {
         peer.shutdown(std::net::Shutdown::Write).unwrap();
         // Blocks until data arrives.
         let stream = TcpStream::from_std(listener.accept().unwrap().0);
-        let stream = Security::default().accept_peer(stream).unwrap();
-        let mut incoming = Incoming::new(stream, Time(0));
+        let mut incoming = Incoming::new(stream, Security::default(), Time(0));
         incoming.ending = true;
         let own = introduction(identity(2));
         let mut count = 0;

@@ -46,8 +46,8 @@ use crate::base::log_limit::LogLimit;
 use crate::net::dns::{Found, Names};
 use crate::net::frame::{Encoder, small_frame};
 use crate::net::listener::{Listener, accept};
+use crate::net::security::Security;
 use crate::net::socket_options::keep_alive;
-use crate::net::stream::Security;
 use crate::types::address::{InvalidAddress, parse_address};
 
 /// Maximum number of accepted connections. A cluster needs one for each peer.
@@ -495,10 +495,10 @@ impl Tcp {
                     // Writable only matters for the TLS handshake and for sending a refusal.
                     let interest = Interest::READABLE | Interest::WRITABLE;
                     let set_up = keep_alive(&stream, PEER_SILENCE, PEER_INTERVAL)
-                        .and_then(|()| registry.register(&mut stream, token, interest))
-                        .and_then(|()| self.security.accept_peer(stream));
-                    if let Ok(stream) = set_up {
-                        self.incoming.insert(token, Incoming::new(stream, now));
+                        .and_then(|()| registry.register(&mut stream, token, interest));
+                    if set_up.is_ok() {
+                        let incoming = Incoming::new(stream, self.security.clone(), now);
+                        self.incoming.insert(token, incoming);
                         self.ready.insert(token);
                     }
                 }

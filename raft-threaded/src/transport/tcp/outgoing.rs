@@ -22,8 +22,9 @@ use super::who_is::not_a_peer;
 use crate::base::log_limit::LogLimit;
 use crate::net::dns::Found;
 use crate::net::frame::{Encoded, FrameError, small_frame, take_frame};
+use crate::net::security::Security;
 use crate::net::socket_options::{give_up, keep_alive, limit_unsent};
-use crate::net::stream::{Security, Stream};
+use crate::net::stream::Stream;
 
 /// Time limit for looking up a name, and for connecting to one of its addresses after another.
 const CONNECT_TIMEOUT: Span = Span(2_000_000_000);

@@ -14,7 +14,7 @@ use raft_core::{ClusterId, Configuration, Identity, Member, NodeId, Span, Time};
 
 use super::copied_store::Origin;
 use super::outgoing::Outgoing;
-use crate::net::stream::Security;
+use crate::net::security::Security;
 use crate::transport::handshake::{Hello, Introduction, Opening, Situation};
 
 /// How long a guest is kept after the last message from or to it.

@@ -59,7 +59,10 @@ pub(super) fn refusal(error: &IncomingError) -> Option<(Refusal, String)> {
             "nothing, unless it persists: then test the network and the memory of both machines"
         }
         IncomingError::Hello(HelloError::Encrypted) | IncomingError::Unsafe(_) => {
-            "use TLS on all nodes of a cluster, with certificates of one authority, or on none"
+            "use TLS on all nodes of a cluster, with one secret or certificates of one authority, or on none"
+        }
+        IncomingError::Secret(_) => {
+            "give all nodes the same secret; a running cluster gets a new one in three rounds, each on all nodes"
         }
         IncomingError::Nameless => {
             "use the client address for clients and commands; a node needs its own certificate"

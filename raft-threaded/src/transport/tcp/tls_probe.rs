@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::who_is::{AskError, ask};
 use crate::net::certificate_expiry::EXPIRED;
-use crate::net::stream::Security;
+use crate::net::security::Security;
 use crate::types::status::CertificateStatus;
 
 /// Time limit for connecting to a node, and for its answer.

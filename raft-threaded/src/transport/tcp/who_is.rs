@@ -10,7 +10,8 @@ use raft_core::Time;
 use crate::base::clock;
 use crate::net::dns::{Names, TimeLimit};
 use crate::net::frame::{FrameError, small_frame, take_frame};
-use crate::net::stream::{Security, Stream};
+use crate::net::security::Security;
+use crate::net::stream::Stream;
 use crate::transport::handshake::{HelloError, Introduction, Opening};
 use crate::transport::{Inquiry, REPORT_BYTES_MAX};
 

@@ -51,8 +51,8 @@ it, by the clock of this machine; other lifetimes go on where the backup left th
 `backup --verify` also decodes the data. Start the node, then attach others:
 
   db7$ raft-kv restore --data node-7 7=db7:7101 monday.backup
-  db7$ raft-kv serve --id 7 --data node-7 --peer-addr 0.0.0.0:7101 --client-addr 0.0.0.0:6379
-  db8$ raft-kv serve --join --id 8 --data node-8 --peer-addr 0.0.0.0:7101 --client-addr 0.0.0.0:6379
+  db7$ raft-kv serve --id 7 --data node-7 --peer-addr 0.0.0.0:7101 --secret-file secret
+  db8$ raft-kv serve --join --id 8 --data node-8 --peer-addr 0.0.0.0:7101 --secret-file secret
   db7$ raft-kv attach 8=db8:7101")]
 pub(crate) struct Restore {
     /// The data folder to create for the node.

@@ -17,8 +17,8 @@ struct Expect {
 /// Arguments of `attach`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-Start each new node first: `raft-kv serve --join --id 4 --data DIR --peer-addr 0.0.0.0:7104`. A node that was detached
-from this cluster can be attached again with its data.
+Start each new node first: `raft-kv serve --join --id 4 --data DIR --peer-addr 0.0.0.0:7104 --secret-file FILE`.
+A node that was detached from this cluster can be attached again with its data.
 
 A new node receives the data first and becomes a voter once it has caught up. To go from one odd number of voters to the
 next, attach two nodes with one command. A node that is already a learner becomes a voter, as with `promote`.

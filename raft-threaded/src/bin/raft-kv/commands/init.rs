@@ -16,11 +16,12 @@ use crate::request::target::Target;
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Run this once in the life of a cluster. Start every node with `serve --join`: it waits. Then create the cluster with one
-of them, and attach the others:
+of them, and attach the others. All machines have the same files from `raft-kv secret secret password`:
 
-  db1$ raft-kv serve --join --id 1 --data node-1 --peer-addr 0.0.0.0:7101 --client-addr 0.0.0.0:6379
-  db2$ raft-kv serve --join --id 2 --data node-2 --peer-addr 0.0.0.0:7102 --client-addr 0.0.0.0:6379
-  db3$ raft-kv serve --join --id 3 --data node-3 --peer-addr 0.0.0.0:7103 --client-addr 0.0.0.0:6379
+  db1$ raft-kv serve --join --id 1 --data node-1 --peer-addr 0.0.0.0:7101 --client-addr 0.0.0.0:6379 --secret-file secret --require-pass-file password
+  db2$ raft-kv serve --join --id 2 --data node-2 --peer-addr 0.0.0.0:7102 --client-addr 0.0.0.0:6379 --secret-file secret --require-pass-file password
+  db3$ raft-kv serve --join --id 3 --data node-3 --peer-addr 0.0.0.0:7103 --client-addr 0.0.0.0:6379 --secret-file secret --require-pass-file password
+  db1$ export REDISCLI_AUTH=$(cat password)
   db1$ raft-kv init --to 127.0.0.1:6379 1=db1:7101
   db1$ raft-kv attach 2=db2:7102 3=db3:7103
 
@@ -93,11 +94,13 @@ fn create_folders(dir: &Path, nodes: &[NodeAddress]) -> Result<(), Failure> {
         let data = seat.data.display();
         println!("  node {}  {}  {data}", seat.node, seat.address);
     }
-    println!("Move each folder to its machine and start its node there:");
+    println!("Create a secret for the nodes and a password for clients:");
+    println!("  raft-kv secret secret password");
+    println!("Move each folder to its machine, copy both files there, and start its node:");
     for NodeAddress { id, address } in nodes {
         let port = address.rsplit_once(':').map_or("7101", |(_, port)| port);
         println!(
-            "  raft-kv serve --id {id} --data node-{id} --peer-addr 0.0.0.0:{port} --client-addr 0.0.0.0:6379"
+            "  raft-kv serve --id {id} --data node-{id} --peer-addr 0.0.0.0:{port} --client-addr 0.0.0.0:6379 --secret-file secret --require-pass-file password"
         );
     }
     println!("Never copy a folder to a second machine: each folder is one voter.");
@@ -106,7 +109,7 @@ fn create_folders(dir: &Path, nodes: &[NodeAddress]) -> Result<(), Failure> {
         let second = only.node.next();
         let address = "HOST:7102";
         println!(
-            "  raft-kv serve --join --id {second} --data node-{second} --peer-addr 0.0.0.0:7102"
+            "  raft-kv serve --join --id {second} --data node-{second} --peer-addr 0.0.0.0:7102 --secret-file secret"
         );
         println!("  raft-kv attach {second}={address}");
     }

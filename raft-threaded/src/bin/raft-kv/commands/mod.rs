@@ -6,6 +6,7 @@ pub(crate) mod cluster;
 pub(crate) mod init;
 pub(crate) mod members;
 pub(crate) mod record;
+pub(crate) mod secret;
 pub(crate) mod solo_reset;
 pub(crate) mod status;
 pub(crate) mod top;

@@ -13,10 +13,10 @@ use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
 use super::local_layout::{Layout, NODES_MAX, PORT_MAX, agree, make, read_layout, wanted};
-use super::private;
 use crate::args::{self, counted, paths};
 use crate::clock::sleep;
 use crate::failure::Failure;
+use crate::private;
 use crate::request::ask_status;
 
 /// Arguments of `local`.

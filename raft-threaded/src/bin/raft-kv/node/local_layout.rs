@@ -9,9 +9,9 @@ use serde::{Deserialize, Serialize};
 
 use super::super::failure::{Failure, not_understood};
 use super::local::Arguments;
-use super::private;
 use crate::args::counted;
 use crate::args::environment::read_text;
+use crate::private;
 
 /// The number of nodes and their ports. They are fixed once the cluster exists, because its configuration holds the
 /// addresses.

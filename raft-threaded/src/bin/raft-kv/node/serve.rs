@@ -47,9 +47,9 @@ To change them, restart one node at a time. Raise --election-timeout-ms on all n
 --heartbeat-ms, and lower it afterwards.
 
 Examples:
-  raft-kv serve --id 1 --data node-1 --peer-addr 0.0.0.0:7101 --client-addr 0.0.0.0:6379
-  raft-kv serve --join --id 4 --data node-4 --peer-addr 0.0.0.0:7104 --client-addr 0.0.0.0:6379
-  raft-kv serve --id 2 --data node-2 --peer-addr 0.0.0.0:7101 --form-cluster --peers 1=db1:7101,2=db2:7101,3=db3:7101
+  raft-kv serve --id 1 --data node-1 --peer-addr 127.0.0.1:7101
+  raft-kv serve --join --id 4 --data node-4 --peer-addr 0.0.0.0:7104 --secret-file secret --client-addr 0.0.0.0:6379 --require-pass-file password
+  raft-kv serve --id 2 --data node-2 --peer-addr 0.0.0.0:7101 --secret-file secret --form-cluster --peers 1=db1:7101,2=db2:7101,3=db3:7101
   raft-kv serve --config /etc/raft-kv/node.toml --log debug"
 )]
 pub(crate) struct Arguments {
@@ -79,6 +79,7 @@ pub(crate) fn run(arguments: Box<Arguments>) -> Result<(), Failure> {
     let node = settings.node_options()?;
     let tls = settings.tls()?;
     let peers = settings.peer_list()?;
+    let secret = settings.secret()?;
     let _log = logging::start(settings.log.as_deref(), settings.log_format)?;
     let access = settings.access()?;
     if let Some(count @ 2..) = access.password.as_ref().map(Password::count) {
@@ -97,10 +98,11 @@ pub(crate) fn run(arguments: Box<Arguments>) -> Result<(), Failure> {
         (false, true) => IfEmpty::Join,
         (false, false) => IfEmpty::Fail,
     };
-    prepare(&data, settings.id, if_empty, &listened)?;
     let mut server = ServerOptions::new(&data, peer_addr);
     server.node = node;
+    server.secret = secret;
     server.tls = tls;
+    server.trusts_network = settings.trusted_network;
     if let Some(bytes) = arguments.segment_bytes {
         server.log.segment_bytes = bytes;
     }
@@ -110,6 +112,9 @@ pub(crate) fn run(arguments: Box<Arguments>) -> Result<(), Failure> {
         clients_max: raise_open_files()?,
         access,
     };
+    options.check_ports()?;
+    settings.check_listed_peers()?;
+    prepare(&data, settings.id, if_empty, &listened)?;
     let stopper = Stopper::default();
     stop_on_signals(&stopper)?;
     if arguments.stop_with_stdin {

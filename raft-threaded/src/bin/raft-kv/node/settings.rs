@@ -6,14 +6,13 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use raft_core::{NodeId, Options, OptionsError, PeerList, Span};
-use raft_threaded::kv::{Access, ClientLimits, Password, PasswordError, Scripts};
-use raft_threaded::{TlsOptions, parse_nodes};
+use raft_threaded::kv::{ClientLimits, Scripts};
+use raft_threaded::parse_nodes;
 use serde::Deserialize;
 
 use crate::args::environment::read_text;
 use crate::args::{self, paths};
 use crate::failure::{Failure, not_understood};
-use crate::text::STANDARD_INPUT;
 
 /// The shortest election timeout that fits two heartbeats, in milliseconds.
 const ELECTION_TIMEOUT_MIN: u64 = 2;
@@ -68,7 +67,7 @@ pub(super) struct Settings {
     /// These addresses take precedence until the cluster has stored them, so all can change at once.
     #[arg(long, value_name = "ID=HOST:PORT,...", value_parser = peers)]
     #[serde(deserialize_with = "written::peers")]
-    peers: Option<PeerList>,
+    pub(super) peers: Option<PeerList>,
     /// Become a voter without an operator: create the cluster if all of --peers are empty, and
     /// otherwise join it. Creates the data folder, as --join does.
     #[arg(long)]
@@ -148,17 +147,38 @@ pub(super) struct Settings {
     #[arg(long, value_name = "IP:PORT", value_parser = args::ip_port)]
     #[serde(alias = "metrics-addr", deserialize_with = "written::address")]
     pub(super) metrics_addr: Option<SocketAddr>,
+    /// A file with the secret that all nodes share, from `raft-kv secret`. It authenticates peers and encrypts their
+    /// connections. A --peer-addr beyond loopback needs it, certificates, or --trusted-network.
+    #[arg(long, value_name = "FILE", value_parser = paths::input())]
+    #[serde(alias = "secret-file")]
+    pub(super) secret_file: Option<PathBuf>,
+    /// The round in which a running cluster gets --secret-file. Restart all nodes in each round, one at a time
+    /// [default: require].
+    #[arg(long, value_name = "ROUND", value_enum, ignore_case = true)]
+    #[serde(alias = "secret-round", deserialize_with = "written::round")]
+    pub(super) secret_round: Option<Round>,
+    /// The secret that --secret-file replaces. Without it, the rounds replace the certificates if there are any, and
+    /// otherwise plain connections.
+    #[arg(long, value_name = "FILE", value_parser = paths::input())]
+    #[serde(alias = "old-secret-file")]
+    pub(super) old_secret_file: Option<PathBuf>,
+    /// Allow ports beyond loopback without a secret or a password. Every machine that reaches such a port can read and
+    /// change all data.
+    #[arg(long)]
+    #[serde(alias = "trusted-network")]
+    pub(super) trusted_network: bool,
     /// A file with the password that clients must send (AUTH) before any other command. If it has several lines, each
     /// is a valid password. Spaces belong to the password; the line end and a byte-order mark do not. Blank lines and
-    /// comments ("# …") are skipped. A changed file is used without a restart. Only TLS protects the port for peers.
+    /// comments ("# …") are skipped. A changed file is used without a restart. A --client-addr beyond loopback needs
+    /// it, or --trusted-network.
     #[arg(long, value_name = "FILE", value_parser = paths::input())]
     #[serde(alias = "require-pass-file")]
-    require_pass_file: Option<PathBuf>,
+    pub(super) require_pass_file: Option<PathBuf>,
     /// Allow clients on other machines to change the cluster if no password is set. By default, only clients on this
     /// machine may do so.
     #[arg(long)]
     #[serde(alias = "open-orders")]
-    open_orders: bool,
+    pub(super) open_orders: bool,
     /// Refuse scripts (EVAL and SCRIPT). By default, every client that may read and write can run them.
     #[arg(long)]
     #[serde(alias = "no-scripts")]
@@ -167,20 +187,20 @@ pub(super) struct Settings {
     #[arg(long)]
     #[serde(alias = "record-commands")]
     pub(super) record_commands: bool,
-    /// Encrypt all connections. The file holds the certificates of the authority (PEM) that signs the nodes'
-    /// certificates. Use an authority for this cluster only: a peer with any certificate of it can act as a node.
+    /// Encrypt the connections of clients, and without --secret-file those of peers. The file holds the certificates of
+    /// the authority (PEM). Without a secret, use an authority for this cluster only: its certificates admit nodes.
     #[arg(long, value_name = "FILE", value_parser = paths::input())]
     #[serde(alias = "tls-ca")]
-    tls_ca: Option<PathBuf>,
-    /// The node's certificate (PEM), valid for raft-node-ID and for the names that clients connect to. The file is
-    /// reloaded when it changes.
+    pub(super) tls_ca: Option<PathBuf>,
+    /// The node's certificate (PEM), valid for the names that clients connect to, and without --secret-file for
+    /// raft-node-ID. The file is reloaded when it changes.
     #[arg(long, value_name = "FILE", value_parser = paths::input())]
     #[serde(alias = "tls-cert")]
-    tls_cert: Option<PathBuf>,
+    pub(super) tls_cert: Option<PathBuf>,
     /// The private key of the certificate (PEM).
     #[arg(long, value_name = "FILE", value_parser = paths::input())]
     #[serde(alias = "tls-key")]
-    tls_key: Option<PathBuf>,
+    pub(super) tls_key: Option<PathBuf>,
     /// The log level: error, warn, info or debug, or a filter such as raft_threaded=debug [default: info].
     #[arg(long, value_name = "FILTER")]
     pub(super) log: Option<String>,
@@ -188,6 +208,17 @@ pub(super) struct Settings {
     #[arg(long, value_enum, ignore_case = true)]
     #[serde(alias = "log-format", deserialize_with = "written::log_format")]
     pub(super) log_format: Option<LogFormat>,
+}
+
+/// The values of `--secret-round`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub(super) enum Round {
+    /// Accept the old way and the new secret, and dial in the old way.
+    Accept,
+    /// Accept both, and dial with the new secret.
+    Dial,
+    /// Use only the new secret.
+    Require,
 }
 
 /// The format of log lines.
@@ -205,7 +236,7 @@ mod written {
     use raft_core::PeerList;
     use serde::de::{Deserialize, Deserializer, Error};
 
-    use super::LogFormat;
+    use super::{LogFormat, Round};
     use crate::args;
 
     #[derive(serde::Deserialize)]
@@ -232,6 +263,7 @@ mod written {
         priority: u32 = super::priority;
         mebibytes: u64 = super::mebibytes;
         quota: u64 = super::quota;
+        round: Round = |text| Round::from_str(text, true).map_err(|_| "expected accept, dial or require".to_string());
         log_format: LogFormat = |text| LogFormat::from_str(text, true).map_err(|_| "expected text or json".to_string());
     }
 
@@ -268,7 +300,7 @@ mod written {
 }
 
 /// A file with other contents than text stays invalid. Other errors may pass, for example when a volume is mounted.
-fn unreadable(error: &io::Error, what: String) -> Failure {
+pub(super) fn unreadable(error: &io::Error, what: String) -> Failure {
     if error.kind() == ErrorKind::InvalidData {
         not_understood(what)
     } else {
@@ -311,6 +343,10 @@ impl Settings {
             slow_ms: self.slow_ms.or(other.slow_ms),
             compare_ms: self.compare_ms.or(other.compare_ms),
             metrics_addr: self.metrics_addr.or(other.metrics_addr),
+            secret_file: self.secret_file.or(other.secret_file),
+            secret_round: self.secret_round.or(other.secret_round),
+            old_secret_file: self.old_secret_file.or(other.old_secret_file),
+            trusted_network: self.trusted_network || other.trusted_network,
             require_pass_file: self.require_pass_file.or(other.require_pass_file),
             open_orders: self.open_orders || other.open_orders,
             no_scripts: self.no_scripts || other.no_scripts,
@@ -321,41 +357,6 @@ impl Settings {
             log: self.log.or(other.log),
             log_format: self.log_format.or(other.log_format),
         }
-    }
-
-    /// Refuses standard input for several files: each line of a key would become a password.
-    pub(super) fn check_standard_input(&self, config: Option<&PathBuf>) -> Result<(), Failure> {
-        let is_input = |file: &PathBuf| file == Path::new(STANDARD_INPUT);
-        let tls = [&self.tls_ca, &self.tls_cert, &self.tls_key];
-        let readers = [
-            config.is_some_and(is_input),
-            self.require_pass_file.as_ref().is_some_and(is_input),
-            // One PEM text may hold a certificate and its key.
-            tls.into_iter().flatten().any(is_input),
-        ];
-        if readers.into_iter().filter(|reads| *reads).count() > 1 {
-            return Err(not_understood(
-                "only one file can come from standard input: use <(COMMAND) for the others",
-            ));
-        }
-        Ok(())
-    }
-
-    /// Returns the access rules for clients; reads the password file.
-    pub(super) fn access(&self) -> Result<Access, Failure> {
-        let read = |file: &PathBuf| {
-            Password::from_file(file).map_err(|error| {
-                if let PasswordError::Unreadable { error: cause, .. } = &error {
-                    unreadable(cause, error.to_string())
-                } else {
-                    not_understood(error.to_string())
-                }
-            })
-        };
-        Ok(Access {
-            password: self.require_pass_file.as_ref().map(read).transpose()?,
-            open_orders: self.open_orders,
-        })
     }
 
     /// Returns the list of peers, if there is one. It is checked before a data folder is created.
@@ -402,21 +403,6 @@ impl Settings {
             Scripts::Process(std::env::current_exe().unwrap_or_default())
         };
         limits
-    }
-
-    /// Returns the files for encryption, if it is enabled.
-    pub(super) fn tls(&self) -> Result<Option<TlsOptions>, Failure> {
-        match (&self.tls_ca, &self.tls_cert, &self.tls_key) {
-            (None, None, None) => Ok(None),
-            (Some(ca), Some(certificate), Some(key)) => Ok(Some(TlsOptions {
-                ca: ca.clone(),
-                certificate: certificate.clone(),
-                key: key.clone(),
-            })),
-            _ => Err(not_understood(
-                "encryption needs --tls-ca, --tls-cert and --tls-key: give all three or none",
-            )),
-        }
     }
 
     /// Returns the multiple of the latest snapshot to which the log may grow. A configured distance
@@ -498,6 +484,8 @@ fn explain(error: &OptionsError) -> String {
 
 #[cfg(test)]
 mod tests {
+    use raft_threaded::Password;
+
     use super::*;
 
     /// Returns the options for the default settings with this change.

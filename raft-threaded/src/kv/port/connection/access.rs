@@ -15,8 +15,13 @@ pub(crate) const NOT_ASKED: &str = "ERR AUTH";
 pub struct Access {
     /// The password that clients must send.
     ///
-    /// Default: none.
+    /// Default: none. Beyond loopback, the port then needs `trusts_network`.
     pub password: Option<Password>,
+    /// Allows a port beyond loopback without a password. Every machine that reaches it can then read
+    /// and write.
+    ///
+    /// Default: false.
+    pub trusts_network: bool,
     /// Whether clients on other machines may change the membership and the leader without a password.
     ///
     /// Default: false.
