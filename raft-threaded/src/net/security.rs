@@ -269,3 +269,29 @@ impl Protection {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Regression: a node that listened on loopback sent its log to whoever had a peer's address.
+    #[test]
+    fn plain_connections_leave_this_machine_only_in_a_trusted_network() {
+        let dials = |trusts_network, address: &str| {
+            let security = Credentials::plain(trusts_network).load(|| Ok(NodeId(1)));
+            let address = address.parse().unwrap();
+            security.unwrap().dial((), NodeId(2), address).is_ok()
+        };
+        for here in [
+            "127.0.0.1:1",
+            "127.1.2.3:1",
+            "[::1]:1",
+            "[::ffff:127.0.0.1]:1",
+        ] {
+            assert!(dials(false, here), "{here}");
+        }
+        for there in ["192.0.2.1:1", "[2001:db8::1]:1", "[::ffff:192.0.2.1]:1"] {
+            assert!(!dials(false, there) && dials(true, there), "{there}");
+        }
+    }
+}

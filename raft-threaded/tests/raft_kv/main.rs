@@ -7,6 +7,7 @@
 #[path = "../seeded/mod.rs"]
 mod seeded;
 
+mod access;
 mod attachments;
 mod backups;
 mod bench;

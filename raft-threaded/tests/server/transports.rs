@@ -6,16 +6,17 @@
 #[expect(dead_code, unreachable_pub, reason = "it is a program of its own")]
 mod http;
 
-use crate::support::{Authority, free_port, server_options};
+use crate::support::{Authority, SECRETS, free_port, server_options};
 use raft_core::NodeId;
 use raft_threaded::conformance::{self, Journal, TestEnvironment};
-use raft_threaded::{InitialMember, Server, StartError, TlsOptions, init, init_joiner};
+use raft_threaded::{InitialMember, Secret, Server, StartError, TlsOptions, init, init_joiner};
 use tempfile::TempDir;
 
 /// Nodes that reach each other over TCP, encrypted or not.
 struct Sockets {
     seats: Vec<InitialMember>,
     tls: Option<Vec<TlsOptions>>,
+    secret: Option<Secret>,
     folder: TempDir,
 }
 
@@ -33,6 +34,7 @@ impl Sockets {
         Self {
             seats,
             tls: None,
+            secret: None,
             folder,
         }
     }
@@ -48,6 +50,7 @@ impl TestEnvironment for Sockets {
         let seat = &self.seats[place];
         let mut options = server_options(&seat.data, seat.address.parse().unwrap());
         options.tls = self.tls.as_ref().map(|tls| tls[place].clone());
+        options.secret.clone_from(&self.secret);
         Server::start(options, Journal::default())
     }
 
@@ -71,6 +74,13 @@ fn encrypted_tcp_passes_the_conformance_check() {
         authority.certify(&seat.data, &[&name])
     });
     sockets.tls = Some(keys.collect());
+    conformance::check(&mut sockets);
+}
+
+#[test]
+fn tcp_with_a_secret_passes_the_conformance_check() {
+    let mut sockets = Sockets::new();
+    sockets.secret = Some(SECRETS[0].parse().unwrap());
     conformance::check(&mut sockets);
 }
 

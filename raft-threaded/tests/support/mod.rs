@@ -43,6 +43,11 @@ pub use self::scarce::{Scarce, lose_follower, scarce_cluster};
 
 /// Time limit after which a test fails. No other result depends on it.
 pub const PATIENCE: Duration = Duration::from_secs(60);
+/// Two secrets for peers.
+pub const SECRETS: [&str; 2] = [
+    "9d61b19deffd5a60ba844af492ec2cc44449c5697b326919703bac031cae7f60",
+    "4ccd089b28ff96da9db6c346ec114e0f5b8a319f35aba624da8cf6ed4fb8a6fb",
+];
 /// The bounds of the pause between two questions of [`eventually`].
 const PAUSE_MIN: Duration = Duration::from_millis(5);
 const PAUSE_MAX: Duration = Duration::from_millis(100);

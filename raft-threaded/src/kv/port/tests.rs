@@ -338,7 +338,7 @@ fn commands_before_authentication_are_refused() {
 fn unauthenticated_connections_make_room_for_new_ones() {
     let mut port = TestPort::with_access(Access {
         password: Some(Password::from_secret("sesame").unwrap()),
-        open_orders: false,
+        ..Access::default()
     });
     let address = port.front.listener.local_addr().unwrap();
     let _others = [(); 2].map(|()| TcpStream::connect(address).unwrap());

@@ -127,10 +127,8 @@ impl TlsOptions {
             .map_err(|error| wrong(&self.certificate, error))?;
         let key = read_key(&self.key).map_err(|error| wrong(&self.key, error))?;
         let unfit = |error: rustls::Error| {
-            let error = format!(
-                "it cannot be used with the first certificate in {}: {error}",
-                self.certificate.display()
-            );
+            let file = self.certificate.display();
+            let error = format!("it cannot be used with the first certificate in {file}: {error}");
             wrong(&self.key, error)
         };
         let distrusted = |error: String| wrong(&self.ca, error);
@@ -164,12 +162,11 @@ impl TlsOptions {
         let ca = self.ca.clone();
         let refusal = move || {
             let Some(node) = node else {
-                let has_expired = expires.is_some_and(|end| end < UnixTime::now().as_secs());
-                return has_expired.then(|| OWN_EXPIRED.to_string());
+                return has_passed(expires).then(|| OWN_EXPIRED.to_string());
             };
             let (chain, as_server, as_client) = &own;
-            let checked = check_own(chain, as_server, &**as_client, node);
-            checked.err().map(|error| explain_own(error, &ca))
+            let error = check_own(chain, as_server, &**as_client, node).err()?;
+            Some(explain_own(error, &ca))
         };
         let accepts_peers = ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(peers)
@@ -208,6 +205,11 @@ impl TlsOptions {
 )]
 fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
+}
+
+/// Returns whether a time, in seconds since 1970, is known and in the past.
+fn has_passed(time: Option<u64>) -> bool {
+    time.is_some_and(|time| time < UnixTime::now().as_secs())
 }
 
 /// Checks the certificate of this node as other nodes do when they connect to it and when it connects to them.
@@ -276,13 +278,12 @@ impl Keys {
     pub(crate) fn status(&self) -> CertificateStatus {
         let configs = self.configs();
         let unused = self.files.unused();
-        let now = UnixTime::now().as_secs();
         let value = unused.as_ref().and_then(|unused| unused.value.as_ref());
         CertificateStatus {
             fingerprint: configs.fingerprint,
             valid_from: configs.valid_from,
             expires: configs.expires,
-            expired: configs.expires.is_some_and(|expires| expires < now),
+            expired: has_passed(configs.expires),
             authority_expires: configs.authority_expires,
             refusal: (configs.refusal)(),
             refused_by_peer: configs.refused.latest(),

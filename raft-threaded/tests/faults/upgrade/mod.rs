@@ -9,6 +9,7 @@ mod embedded;
 mod quota;
 mod remote;
 mod rolled_back;
+mod security;
 mod writer;
 
 use std::collections::BTreeMap;

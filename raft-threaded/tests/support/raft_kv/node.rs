@@ -17,6 +17,8 @@ pub struct Node {
     pub data: PathBuf,
     pub peer: u16,
     pub client: u16,
+    /// The IP address of both ports. Tests always connect to 127.0.0.1.
+    pub listens_on: &'static str,
     /// `None` stands for the default of `raft-kv`. A flag takes precedence.
     pub election_timeout: Option<Span>,
     /// `None` stands for the default of `raft-kv`.
@@ -39,6 +41,7 @@ impl Node {
             data: folder.join(format!("node-{id}")),
             peer: free_port(),
             client: free_port(),
+            listens_on: "127.0.0.1",
             election_timeout: Some(LONG_ELECTION_TIMEOUT),
             segment_bytes: short_segment_bytes(),
             flags: Vec::new(),
@@ -89,8 +92,8 @@ impl Node {
             .args(["serve", "--join", "--log=info", "--stop-with-stdin"])
             .arg(format!("--id={}", self.id))
             .arg(format!("--data={}", self.data.display()))
-            .arg(format!("--peer-addr=127.0.0.1:{}", self.peer))
-            .arg(format!("--client-addr=127.0.0.1:{}", self.client))
+            .arg(format!("--peer-addr={}:{}", self.listens_on, self.peer))
+            .arg(format!("--client-addr={}:{}", self.listens_on, self.client))
             .args(millis.map(|millis| format!("--election-timeout-ms={millis}")))
             .args(
                 self.segment_bytes
