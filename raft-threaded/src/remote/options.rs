@@ -163,7 +163,7 @@ impl ClientPort {
     /// it is only `:port`, which stands for the host at which peers reach this node.
     pub(super) fn advertised(&self, bound: SocketAddr) -> String {
         match &self.advertise {
-            Some(address) => address.clone(),
+            Some(address) => parse_address(address).unwrap_or_else(|_| address.clone()),
             None if bound.ip().is_unspecified() => format!(":{}", bound.port()),
             None => bound.to_string(),
         }

@@ -586,12 +586,12 @@ pub(crate) fn frame_bytes_max(options: &Options) -> u64 {
     options.append_bytes_max.max(options.command_bytes_max) + MESSAGE_OVERHEAD_BYTES
 }
 
-/// Logs the addresses of members at which no peer can connect to them.
+/// Logs the invalid addresses of members. Peers still try them as they are stored.
 fn warn_of_addresses(members: &Configuration, transport: &dyn PeerTransport) {
     for (member, address) in members.addresses.iter() {
         if let Err(error) = transport.parse_address(address) {
             let node = member.node;
-            warn!("peers cannot reach node {node} at '{address}': {error}");
+            warn!("peers may not reach node {node} at '{address}': {error}");
         }
     }
 }

@@ -61,10 +61,22 @@ pub enum InvalidAddress {
     /// An IPv6 address has no port.
     #[error("{expected}; found an IPv6 address without a port: write [::1]:7101", expected = EXPECTED)]
     NoBrackets,
+    /// The text is an IPv6 address as a whole, but its last group could also be a port.
+    #[error(
+        "{expected}; found an IPv6 address that lacks a port or brackets: write [{host}:{last}]:PORT \
+         or [{host}]:{last}",
+        expected = EXPECTED
+    )]
+    Ambiguous {
+        /// The text before the last colon.
+        host: String,
+        /// The number after it.
+        last: u16,
+    },
     /// The text in brackets is not an IPv6 address.
     #[error("{expected}; found '{0}', which is no IPv6 address", expected = EXPECTED)]
     Ipv6(String),
-    /// The host is not a valid IPv4 address, although it consists of four numbers.
+    /// The host is not a valid IPv4 address, although it consists of three or four numbers.
     #[error("{expected}; found '{0}', which is no IPv4 address", expected = EXPECTED)]
     Ipv4(String),
     /// The host contains a character that no host name has.
@@ -135,13 +147,18 @@ pub(crate) fn complete_address(advertised: &str, of_peers: Option<&String>) -> O
         return Some(advertised.to_string());
     }
     let (name, _) = of_peers?.rsplit_once(':')?;
+    // Logs of release 0.1.0 have addresses as they were typed.
+    if name.parse::<Ipv6Addr>().is_ok() {
+        return Some(format!("[{name}]{advertised}"));
+    }
     Some(format!("{name}{advertised}"))
 }
 
 /// Parses an address at which other nodes can connect to a node, and returns it as `host:port`.
 ///
-/// Spaces around the address, `tcp://` before it and a slash after it are dropped. IPv6 addresses get brackets. Port 0
-/// is rejected, because it is valid only for listening. The host name is not resolved.
+/// Spaces around the address, `tcp://` before it and a slash after it are dropped. IPv6 addresses
+/// need brackets wherever the port could be their last group, as in `fd00::a:2`. Port 0 is
+/// rejected, because it is valid only for listening. The host name is not resolved.
 ///
 /// ```
 /// use raft_threaded::{InvalidAddress, parse_address};
@@ -172,12 +189,12 @@ pub fn parse_address(text: &str) -> Result<String, InvalidAddress> {
     }
     let is_ipv6 = |text: &str| text.parse::<Ipv6Addr>().is_ok();
     let (host, port) = match text.rsplit_once(':') {
+        Some((host, last)) if is_ipv6(text) => return Err(whole_ipv6(host, last)),
         Some((host, port)) if is_ipv6(host) => (format!("[{host}]"), port),
         // Only the resolver knows the number of an interface, and it expects no brackets.
         Some((host, port)) if host.split_once('%').is_some_and(|(ip, _)| is_ipv6(ip)) => {
             (host.to_string(), port)
         }
-        _ if is_ipv6(text) => return Err(InvalidAddress::NoBrackets),
         None => return Err(InvalidAddress::NoPort),
         Some(_) if text.ends_with(']') => return Err(InvalidAddress::NoPort),
         Some((host, port)) => {
@@ -290,6 +307,17 @@ fn without_prefix<'a>(text: &'a str, prefix: &str) -> &'a str {
     }
 }
 
+/// Returns the reason why a text that is an IPv6 address as a whole is refused.
+fn whole_ipv6(host: &str, last: &str) -> InvalidAddress {
+    match (host.parse::<Ipv6Addr>(), last.parse()) {
+        (Ok(_), Ok(last)) => InvalidAddress::Ambiguous {
+            host: host.to_string(),
+            last,
+        },
+        _ => InvalidAddress::NoBrackets,
+    }
+}
+
 fn check_host(host: &str) -> Result<(), InvalidAddress> {
     if host.is_empty() {
         return Err(InvalidAddress::NoHost);
@@ -313,9 +341,9 @@ fn check_host(host: &str) -> Result<(), InvalidAddress> {
     if let Some(length) = lengths.find(|length| !(1..=LABEL_MAX).contains(length)) {
         return Err(InvalidAddress::Label(length));
     }
-    // Resolvers read 010.0.0.1 as an octal number.
+    // Resolvers read 010.0.0.1 as an octal number, and 10.0.1 as 10.0.0.1.
     let is_numeric = name.chars().all(|c| c.is_ascii_digit() || c == '.');
-    let is_ipv4 = is_numeric && name.split('.').count() == 4;
+    let is_ipv4 = is_numeric && matches!(name.split('.').count(), 3 | 4);
     if is_ipv4 && host.parse::<Ipv4Addr>().is_err() {
         return Err(InvalidAddress::Ipv4(host.to_string()));
     }

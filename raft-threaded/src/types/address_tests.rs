@@ -19,7 +19,7 @@ fn unambiguous_spellings_of_addresses_are_accepted() {
         ("[::1]:65535", "[::1]:65535"),
         ("[fe80::1%2]:7101", "[fe80::1%2]:7101"),
         ("fe80::1%eth0:7101", "fe80::1%eth0:7101"),
-        ("::1:7101", "[::1]:7101"),
+        ("::1:17101", "[::1]:17101"),
         ("2001:db8:0:0:0:0:0:5:7101", "[2001:db8:0:0:0:0:0:5]:7101"),
     ] {
         assert_eq!(parse_address(typed), Ok(meant.to_string()), "{typed:?}");
@@ -50,6 +50,14 @@ fn invalid_addresses_are_refused_with_the_cause() {
         ("http://db1:6379/raft", "found 'http://'"),
         ("db1:6379/raft", "found the path '/raft'"),
         ("::1", "write [::1]:7101"),
+        ("fd00::2", "write [::1]:7101"),
+        ("fd00::2:a", "write [::1]:7101"),
+        ("::ffff:10.0.0.1", "write [::1]:7101"),
+        ("::1:2", "write [::1:2]:PORT or [::1]:2"),
+        ("fd00::a:2", "write [fd00::a:2]:PORT or [fd00::a]:2"),
+        ("tcp://::1:7101/", "or [::1]:7101"),
+        ("fe80::1:2%eth0", "found the port '2%eth0'"),
+        ("10.0.1:7101", "found '10.0.1', which is no IPv4 address"),
         ("[db1]:6379", "found '[db1]', which is no IPv6 address"),
         (
             "10.0.0.256:1",
@@ -70,6 +78,14 @@ fn invalid_addresses_are_refused_with_the_cause() {
         assert!(said.contains(cause), "{typed:?}: {said}");
         assert!(said.starts_with("expected HOST:PORT"), "{typed:?}: {said}");
         assert_eq!(check_address(typed), Err(AddressError), "{typed:?}");
+    }
+}
+
+#[test]
+fn a_client_port_is_found_beside_a_stored_ipv6_address_without_brackets() {
+    for stored in ["[fd00::a]:7101", "fd00::a:7101"] {
+        let completed = complete_address(":6379", Some(&stored.to_string()));
+        assert_eq!(completed.as_deref(), Some("[fd00::a]:6379"), "{stored}");
     }
 }
 

@@ -15,9 +15,8 @@ use crate::base::random::random;
 use crate::storage::disk::file::FileDisk;
 use crate::storage::folder::backup::{into_group_store, small_log};
 use crate::storage::folder::target::Target;
-use crate::storage::folder::{identity_of, recovery};
+use crate::storage::folder::{address_to_store, identity_of, recovery};
 use crate::storage::identity::{identity_in, new_member};
-use crate::types::address::parse_address;
 use crate::types::error::StartError;
 
 /// The cluster that [`import`] has created.
@@ -101,9 +100,8 @@ pub fn import<S: StateMachine>(
     machine: &S,
     options: &ImportOptions,
 ) -> Result<Imported, ImportError> {
+    let address = address_to_store(address)?;
     let target = Target::claim_for_import(data).map_err(|error| not_claimed(data, error))?;
-    // A custom transport may understand other addresses, as in `init`.
-    let address = parse_address(address).unwrap_or_else(|_| address.to_string());
     let cluster = ClusterId(random().map_err(StartError::from)?);
     let identity = identity_in(cluster, new_member(node)?);
     let snapshot = FirstSnapshot::new(machine, identity, &address, since_1970(), options)?;

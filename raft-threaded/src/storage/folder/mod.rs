@@ -26,7 +26,7 @@ use crate::storage::disk::file::FileDisk;
 use crate::storage::disk::private;
 use crate::storage::folder::target::{has_interrupted_import, has_interrupted_salvage};
 use crate::storage::identity::{identity_in, new_member};
-use crate::types::address::{is_one_place, parse_address};
+use crate::types::address::{InvalidAddress, is_one_place, parse_address};
 use crate::types::error::{IMPORTING, SALVAGING, SALVAGING_MOVES, StartError};
 
 /// An initial member of a new cluster: its id, its data folder and its address.
@@ -46,16 +46,14 @@ pub struct InitialMember {
 ///
 /// # Errors
 ///
-/// If two nodes have the same id, or the same address in any spelling, or if a folder is not empty: no folder was
-/// created. If creating a folder fails, repeat the same call: it continues with the folders that were already
-/// created.
+/// If two nodes have the same id, or the same address in any spelling, if an IPv6 address is
+/// ambiguous, or if a folder is not empty: no folder was created. If creating a folder fails,
+/// repeat the same call: it continues with the folders that were already created.
 pub fn init(members: &[InitialMember]) -> Result<ClusterId, StartError> {
-    // A custom transport may understand other addresses. A server over TCP warns about them when it starts.
-    let read = |seat: &InitialMember| InitialMember {
-        address: parse_address(&seat.address).unwrap_or_else(|_| seat.address.clone()),
-        ..seat.clone()
-    };
-    let seats: Vec<InitialMember> = members.iter().map(read).collect();
+    let mut seats = members.to_vec();
+    for seat in &mut seats {
+        seat.address = address_to_store(&seat.address)?;
+    }
     let seats = &seats[..];
     check_places(seats)?;
     let begun = match begun(seats) {
@@ -146,6 +144,20 @@ fn begun(seats: &[InitialMember]) -> Option<Begun> {
                 .all(|(member, address)| is_seat(member, address));
         same && begun.made.len() < seats.len()
     })
+}
+
+/// Returns an address for the first configuration, whose transport is not known yet.
+fn address_to_store(text: &str) -> Result<String, StartError> {
+    match parse_address(text) {
+        Ok(address) => Ok(address),
+        // TCP would connect to another machine.
+        Err(error @ InvalidAddress::Ambiguous { .. }) => Err(StartError::System {
+            what: "invalid address",
+            error: std::io::Error::new(std::io::ErrorKind::InvalidInput, error),
+        }),
+        // A custom transport may understand it. A server over TCP warns about it when it starts.
+        Err(_) => Ok(text.to_string()),
+    }
 }
 
 /// Checks that all ids and addresses are distinct: with a shared address, one of the members could never be reached.
