@@ -290,19 +290,15 @@ impl KvClient {
         }
     }
 
-    /// Fails at once if no address is valid, instead of after all retries.
+    /// Fails at once if an address is invalid, instead of when the other nodes are down.
     fn check_addresses(&self) -> Result<(), KvClientError> {
-        let mut first = None;
         for address in &self.options.nodes {
-            let Err(error) = parse_address(address) else {
-                return Ok(());
-            };
-            first.get_or_insert_with(|| KvClientError::Address {
+            parse_address(address).map_err(|error| KvClientError::Address {
                 address: address.clone(),
                 error,
-            });
+            })?;
         }
-        first.map_or(Ok(()), Err)
+        Ok(())
     }
 
     /// Sends a command without effects, which can be repeated freely.
@@ -545,7 +541,7 @@ mod tests {
 
     #[test]
     fn an_invalid_address_fails_without_retries() {
-        let mut client = KvClient::new(KvClientOptions::new(["a:1,b:2"]));
+        let mut client = KvClient::new(KvClientOptions::new(["127.0.0.1:1", "a:1,b:2"]));
         let address = "a:1,b:2".to_string();
         let error = InvalidAddress::List;
         let expected = Err(KvClientError::Address { address, error });

@@ -22,7 +22,7 @@ use crate::types::status::ServerStatus;
 /// a member.
 pub(super) fn attach(arguments: &[Bytes]) -> Result<Parsed, String> {
     let usage = "RAFT.ATTACH id host:port [id host:port ...] [LEARNER] [EXPECT term.index]";
-    let words = Words::new(arguments, &["EXPECT", "LEARNER"], usage);
+    let words = Words::new(arguments, &["EXPECT", "LEARNER"], usage)?;
     let nodes = node_addresses(words.rest)?.ok_or_else(|| words.wrong())?;
     let part = if words.learner {
         MemberRole::Learner
@@ -51,7 +51,7 @@ pub(super) fn change_each(arguments: &[Bytes]) -> Result<Parsed, String> {
         _ => unreachable!("{name} does not change members"),
     };
     let usage = format!("{name} id [id ...] [EXPECT term.index]");
-    let words = Words::new(arguments, &["EXPECT"], &usage);
+    let words = Words::new(arguments, &["EXPECT"], &usage)?;
     let nodes = node_ids(words.rest)?;
     if nodes.is_empty() {
         return Err(words.wrong());
@@ -65,7 +65,7 @@ pub(super) fn change_each(arguments: &[Bytes]) -> Result<Parsed, String> {
 /// Parses `RAFT.MOVE id host:port [FORCE] [EXPECT term.index]`.
 pub(super) fn set_address(arguments: &[Bytes]) -> Result<Parsed, String> {
     let usage = "RAFT.MOVE id host:port [FORCE] [EXPECT term.index]";
-    let words = Words::new(arguments, &["EXPECT", "FORCE"], usage);
+    let words = Words::new(arguments, &["EXPECT", "FORCE"], usage)?;
     let (node, address) = words.one_address()?;
     Ok(Parsed::Admin(AdminOp::Members(MemberOp::Move {
         to: Move { node, address },
@@ -77,7 +77,7 @@ pub(super) fn set_address(arguments: &[Bytes]) -> Result<Parsed, String> {
 /// Parses `RAFT.REPLACE id host:port [EXPECT term.index]`.
 pub(super) fn replace(arguments: &[Bytes]) -> Result<Parsed, String> {
     let usage = "RAFT.REPLACE id host:port [EXPECT term.index]";
-    let words = Words::new(arguments, &["EXPECT"], usage);
+    let words = Words::new(arguments, &["EXPECT"], usage)?;
     let (node, address) = words.one_address()?;
     Ok(Parsed::Admin(AdminOp::Members(MemberOp::Replace {
         place: Move { node, address },
@@ -87,7 +87,7 @@ pub(super) fn replace(arguments: &[Bytes]) -> Result<Parsed, String> {
 
 /// Parses `RAFT.TRANSFER [id]`.
 pub(super) fn transfer(arguments: &[Bytes]) -> Result<Parsed, String> {
-    let words = Words::new(arguments, &[], "RAFT.TRANSFER [id]");
+    let words = Words::new(arguments, &[], "RAFT.TRANSFER [id]")?;
     let to = match words.rest {
         [] => None,
         [node] => Some(node_id(node)?),
@@ -98,7 +98,7 @@ pub(super) fn transfer(arguments: &[Bytes]) -> Result<Parsed, String> {
 
 /// Parses `RAFT.INIT id host:port`.
 pub(crate) fn init(arguments: &[Bytes]) -> Result<Parsed, String> {
-    let words = Words::new(arguments, &[], "RAFT.INIT id host:port");
+    let words = Words::new(arguments, &[], "RAFT.INIT id host:port")?;
     let (node, address) = words.one_address()?;
     let init = LocalOp::Init { node, address };
     Ok(Parsed::Admin(AdminOp::Local(init)))
@@ -107,7 +107,7 @@ pub(crate) fn init(arguments: &[Bytes]) -> Result<Parsed, String> {
 /// Parses `RAFT.SOLO [FORCE] [EXPECT cluster]`.
 pub(super) fn solo(arguments: &[Bytes]) -> Result<Parsed, String> {
     let usage = "RAFT.SOLO [FORCE] [EXPECT cluster]";
-    let words = Words::new(arguments, &["EXPECT", "FORCE"], usage);
+    let words = Words::new(arguments, &["EXPECT", "FORCE"], usage)?;
     words.nothing_more()?;
     let cluster = |word: &Bytes| -> Result<ClusterId, String> {
         let id = core::str::from_utf8(word).ok();
@@ -123,14 +123,14 @@ pub(super) fn solo(arguments: &[Bytes]) -> Result<Parsed, String> {
 
 /// Parses `RAFT.RESET [FORCE]`.
 pub(crate) fn reset(arguments: &[Bytes]) -> Result<Parsed, String> {
-    let words = Words::new(arguments, &["FORCE"], "RAFT.RESET [FORCE]");
+    let words = Words::new(arguments, &["FORCE"], "RAFT.RESET [FORCE]")?;
     words.nothing_more()?;
     Ok(Parsed::Admin(AdminOp::Local(LocalOp::Reset(words.force))))
 }
 
 /// Parses `RAFT.SNAPSHOT [READ term.index offset]`.
 pub(crate) fn snapshot(arguments: &[Bytes]) -> Result<Parsed, String> {
-    let words = Words::new(arguments, &[], "RAFT.SNAPSHOT [READ term.index offset]");
+    let words = Words::new(arguments, &[], "RAFT.SNAPSHOT [READ term.index offset]")?;
     let order = match words.rest {
         [] => Some(AdminOp::Local(LocalOp::Snapshot)),
         [verb, id, offset] if is(verb, "READ") => entry_id(id)
@@ -276,6 +276,8 @@ mod tests {
                found no port
              > RAFT.TRANSFER a b
              ERR syntax error, expected RAFT.TRANSFER [id]
+             > RAFT.DETACH 2 EXPECT 1.2 EXPECT 1.3
+             ERR expected one EXPECT, found '1.2' and '1.3'
              > RAFT.DETACH 2 3 2
              ERR node 2 is named twice; name each node once
              > RAFT.ATTACH 2 a:1 3 b:1 2 c:1

@@ -23,7 +23,11 @@ pub(crate) struct Words<'a> {
 
 impl<'a> Words<'a> {
     /// Splits off the options that a command supports.
-    pub(crate) fn new(arguments: &'a [Bytes], options: &[&str], usage: &'a str) -> Self {
+    pub(crate) fn new(
+        arguments: &'a [Bytes],
+        options: &[&str],
+        usage: &'a str,
+    ) -> Result<Self, String> {
         let mut words = Self {
             usage,
             rest: &arguments[1..],
@@ -35,6 +39,13 @@ impl<'a> Words<'a> {
         loop {
             match words.rest {
                 [rest @ .., word, value] if takes(word, "EXPECT") => {
+                    if let Some(later) = words.expect.filter(|later| *later != value) {
+                        let first = shown(value);
+                        let later = shown(later);
+                        return Err(format!(
+                            "ERR expected one EXPECT, found '{first}' and '{later}'"
+                        ));
+                    }
                     words.expect = Some(value);
                     words.rest = rest;
                 }
@@ -46,7 +57,7 @@ impl<'a> Words<'a> {
                     words.force = Force::Yes;
                     words.rest = rest;
                 }
-                _ => return words,
+                _ => return Ok(words),
             }
         }
     }
