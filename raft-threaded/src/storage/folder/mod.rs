@@ -387,6 +387,20 @@ mod tests {
     use super::*;
     use crate::base::fixtures::assert_contains;
 
+    /// Regression: the peers of this node dialled port 2 of `fd00::a`.
+    #[test]
+    fn a_cluster_is_not_created_with_an_ambiguous_address() {
+        let folder = tempfile::tempdir().unwrap();
+        let member = InitialMember {
+            node: NodeId(1),
+            data: folder.path().join("node-1"),
+            address: "fd00::a:2".to_string(),
+        };
+        let said = init(&[member]).unwrap_err().to_string();
+        assert_contains(&said, "write [fd00::a:2]:PORT or [fd00::a]:2");
+        assert!(!folder.path().join("node-1").exists());
+    }
+
     /// Regression: the error said that writing continues, so an operator waited for a node that had stopped.
     #[test]
     fn a_start_on_a_full_disk_advises_another_start() {
