@@ -232,7 +232,7 @@ pub use self::storage::folder::{
 };
 pub use self::types::address::{
     AddressError, InvalidAddress, InvalidNode, ListenAddressError, NodeIdError, check_address,
-    parse_address, parse_listen_address, parse_node_id, parse_nodes,
+    parse_address, parse_listen_address, parse_node_id, parse_nodes, split_list,
 };
 pub use self::types::admin_error::AdminError;
 pub use self::types::error::{ClientError, JoinerError, SalvageError, StartError, StopError};

@@ -121,6 +121,16 @@ pub enum InvalidNode {
         /// The cause.
         error: InvalidAddress,
     },
+    /// A node is listed with two different addresses.
+    #[error("node {node} is named twice, at {one} and at {other}; name each node once")]
+    TwoAddresses {
+        /// The node.
+        node: NodeId,
+        /// One of its addresses.
+        one: String,
+        /// Another one.
+        other: String,
+    },
 }
 
 /// RESP integers are signed, so ids must fit into an `i64`.
@@ -250,22 +260,45 @@ pub fn parse_node_id(text: &str) -> Result<NodeId, NodeIdError> {
 ///
 /// # Errors
 ///
-/// The first invalid node, or an empty list.
+/// The first invalid node, a node with two addresses, or an empty list.
 pub fn parse_nodes(text: &str) -> Result<Vec<(NodeId, String)>, InvalidNode> {
-    let sides: Vec<&str> = text.split('=').map(trimmed).collect();
-    let text = sides.join("=");
-    let nodes = listed(&text).map(parse_node);
+    let items = split_list(text);
+    let nodes = items.iter().map(|item| parse_node(item));
     let nodes = nodes.collect::<Result<Vec<_>, _>>()?;
     if nodes.is_empty() {
-        return Err(InvalidNode::Syntax(text));
+        return Err(InvalidNode::Syntax(text.to_string()));
+    }
+
+    // A caller that collects the nodes in a map would lose an address.
+    let mut sorted = Vec::from_iter(&nodes);
+    sorted.sort();
+    for [(node, one), (next, other)] in sorted.array_windows() {
+        if node == next && one != other {
+            return Err(InvalidNode::TwoAddresses {
+                node: *node,
+                one: one.clone(),
+                other: other.clone(),
+            });
+        }
     }
     Ok(nodes)
 }
 
-/// Splits a list.
-pub(crate) fn listed(text: &str) -> impl Iterator<Item = &str> {
+/// Splits a list as `raft-kv` and `raft-hosts` do. Any run of commas, semicolons, spaces and line
+/// ends separates two items, and may begin or end the list. Spaces around `=` are dropped.
+///
+/// ```
+/// use raft_threaded::split_list;
+///
+/// assert_eq!(split_list("db1:7001, db2:7001;"), ["db1:7001", "db2:7001"]);
+/// ```
+#[must_use]
+pub fn split_list(text: &str) -> Vec<String> {
+    let sides: Vec<&str> = text.split('=').map(trimmed).collect();
+    let text = sides.join("=");
     let items = text.split(|c: char| c.is_whitespace() || matches!(c, ',' | ';'));
-    items.map(trimmed).filter(|item| !item.is_empty())
+    let items = items.map(trimmed).filter(|item| !item.is_empty());
+    items.map(str::to_string).collect()
 }
 
 fn parse_node(text: &str) -> Result<(NodeId, String), InvalidNode> {

@@ -139,6 +139,10 @@ fn lists_of_nodes_accept_common_separators() {
         (",", "expected ID=HOST:PORT"),
         ("1=a:1,b:2", "found 'b:2'"),
         ("x=a:1", "'x' names no node"),
+        (
+            "1=a:1,2=b:2,1=c:3",
+            "node 1 is named twice, at a:1 and at c:3",
+        ),
         ("1=a:1,2=b", "'b' is no address"),
     ] {
         let said = parse_nodes(wrong).unwrap_err().to_string();

@@ -107,6 +107,40 @@ fn troubles_name_the_host_and_the_group() {
     run(&hosts, "check", 1);
 }
 
+/// Regression: `--to` after the command replaced the one before it, and each list had its own
+/// separators.
+#[test]
+fn lists_add_up_in_any_spelling() {
+    let hosts = Hosts::start(3, false);
+    // Tabs stand for spaces within an argument.
+    run(&hosts, "create 0;\t2-3, --voters 1\t2, --voters 3", 0);
+    assert_eq!(run(&hosts, "list 3", 0)["voters"], json!([1, 2, 3]));
+    let status = run(&hosts, "status 1; 2,\t3", 0);
+    assert_eq!(status["hosts"].as_array().unwrap().len(), 3);
+
+    let dead = support::free_port();
+    let listed = run(&hosts, &format!("list --to 127.0.0.1:{dead},"), 0);
+    assert_eq!(listed["groups"].as_array().unwrap().len(), 3);
+}
+
+/// Regression: one of the two values was dropped in silence.
+#[test]
+fn contradicting_values_are_refused() {
+    let hosts = Hosts::start(1, false);
+    for (mistake, cause) in [
+        ("list --password-file other", "expected one --password-file"),
+        ("--tls-ca a list --tls-ca b", "one --tls-ca, found a and b"),
+        ("replace 1 1 --wanted 0-3=1 --wanted 3=2", "two for group 3"),
+        ("restore saved --map 1=4 --map 1=5", "host 1 twice"),
+        ("set-hosts 1=127.0.0.1:1 1=127.0.0.1:2", "host 1 twice"),
+    ] {
+        let output = command(&hosts, mistake).output().unwrap();
+        let errors = String::from_utf8_lossy(&output.stderr);
+        assert_eq!(output.status.code(), Some(2), "{mistake}: {errors}");
+        assert!(errors.contains(cause), "{mistake}: {errors}");
+    }
+}
+
 #[test]
 fn mistakes_and_lost_output_have_the_exit_codes_of_raft_kv() {
     let hosts = Hosts::start(1, false);
@@ -116,6 +150,8 @@ fn mistakes_and_lost_output_have_the_exit_codes_of_raft_kv() {
         "drain one",
         "list --timeout 0",
         "list --to nowhere",
+        "list --to ::1:2",
+        "drain 1 --onto ,",
     ] {
         assert_eq!(code(command(&hosts, mistake)), Some(2), "{mistake}");
     }

@@ -207,6 +207,33 @@ fn a_node_that_is_named_twice_is_refused() {
     }
 }
 
+/// Regression: only lists of `ID=HOST:PORT` accepted spaces, semicolons and a trailing comma.
+#[test]
+fn all_lists_accept_the_same_separators() {
+    let one = format!("127.0.0.1:{}", free_port());
+    let other = format!("127.0.0.1:{}", free_port());
+    for separator in [",", ", ", " ", ";", "\r\n"] {
+        let nodes = format!("2{separator}2{separator}");
+        for verb in ["detach", "promote", "demote"] {
+            let said = run(&[verb, "--to", &one, &nodes]).err;
+            assert!(said.contains("node 2 is named twice"), "{said}");
+        }
+
+        let ports = format!("{one}{separator}{other}{separator}");
+        for arguments in [
+            &["check", &ports][..],
+            &["top", "--times=1", &ports],
+            &["record", "--from", &ports, "-"],
+            &["bench", "--clients=1", "--to", &ports],
+        ] {
+            let ran = run(arguments);
+            let said = ran.out + &ran.err;
+            assert_eq!(ran.code, Some(1), "{arguments:?}: {said}");
+            assert!(said.contains(&one) && said.contains(&other), "{said}");
+        }
+    }
+}
+
 /// Runs a command against a mock node that always replies `BUSY`. Returns the number of requests it received.
 fn run_against_a_busy_node(arguments: &[&str]) -> (usize, crate::support::Ran) {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
@@ -309,6 +336,8 @@ fn invalid_values_are_refused_with_the_expected_form() {
         (&["promote", "3", "--expect", "3-17"], "expected TERM.INDEX"),
         (&["attach", "4=db4:0"], "a port from 1 to 65535"),
         (&["move", "4=db4:1,5=db5:1"], "expected one node, found 2"),
+        (&["attach", "4=::1:2"], "write [::1:2]:PORT or [::1]:2"),
+        (&["check", ","], "at least one item"),
         (&["status", "--to", "a:1,b:2"], "give a single address"),
         (&["top", "a:1,b:2", "http://c:3/d"], "found 'http://'"),
     ] {

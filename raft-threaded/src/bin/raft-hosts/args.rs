@@ -1,12 +1,16 @@
 //! The command line.
 
 use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::{Args, Parser, Subcommand};
+use clap::error::ErrorKind;
+use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 use raft_core::{GroupId, NodeId};
-use raft_threaded::parse_nodes;
+use raft_threaded::{parse_address, parse_nodes};
+
+use crate::list::{List, list_of};
 
 /// The most groups in one argument, so that a mistyped range fails instead of filling the memory.
 const GROUPS_MAX: u64 = 1 << 20;
@@ -23,6 +27,7 @@ const SECONDS_MAX: u64 = 7 * 24 * 3_600;
     arg_required_else_help = true,
     after_help = "\
 GROUPS is a list of ids and inclusive ranges, such as 7 or 0-23,40. HOSTS is a list of ids, such as 1,2,3.
+Commas, semicolons or spaces separate the items of a list within one argument. A repeated list adds up.
 
 Exit codes:
   0  success
@@ -45,18 +50,13 @@ pub(crate) struct Arguments {
 #[derive(Debug, Args)]
 pub(crate) struct Target {
     /// The client ports of some hosts. The others are discovered. [env: RAFT_HOSTS_TO]
-    #[arg(
-        long,
-        global = true,
-        value_name = "HOST:PORT,...",
-        value_delimiter = ','
-    )]
-    pub(crate) to: Vec<String>,
+    #[arg(long, value_name = "HOST:PORT,...", value_parser = list_of(port))]
+    pub(crate) to: Vec<List<String>>,
     /// The file with the password for administration. [env: RAFT_HOSTS_PASSWORD_FILE]
-    #[arg(long, global = true, value_name = "FILE")]
+    #[arg(long, value_name = "FILE")]
     pub(crate) password_file: Option<PathBuf>,
     /// The certificates of the authority, if the hosts use TLS. [env: RAFT_HOSTS_TLS_CA]
-    #[arg(long, global = true, value_name = "FILE")]
+    #[arg(long, value_name = "FILE")]
     pub(crate) tls_ca: Option<PathBuf>,
     /// The longest time without an answer, in seconds or as 5m. A procedure may take longer.
     #[arg(long, global = true, value_name = "SECONDS", default_value = "30", value_parser = timeout)]
@@ -72,13 +72,13 @@ pub(crate) enum Command {
     },
     /// Show the status of all hosts, or of some.
     Status {
-        #[arg(value_parser = host, value_delimiter = ',')]
-        hosts: Vec<NodeId>,
+        #[arg(value_parser = list_of(host))]
+        hosts: Vec<List<NodeId>>,
     },
     /// List the replicas that need attention, on all hosts or on some.
     Troubles {
-        #[arg(value_parser = host, value_delimiter = ',')]
-        hosts: Vec<NodeId>,
+        #[arg(value_parser = list_of(host))]
+        hosts: Vec<List<NodeId>>,
     },
     /// Check that all hosts answer and all groups have a leader, or that a host may stop.
     Check {
@@ -94,19 +94,19 @@ pub(crate) enum Command {
         #[arg(value_parser = groups)]
         groups: Groups,
         /// The hosts of their voters.
-        #[arg(long, required = true, value_name = "HOSTS", value_parser = host, value_delimiter = ',')]
-        voters: Vec<NodeId>,
+        #[arg(long, required = true, value_name = "HOSTS", value_parser = list_of(host))]
+        voters: Vec<List<NodeId>>,
     },
     /// Give groups these hosts, and delete their replicas on all others.
     Move {
         #[arg(value_parser = groups)]
         groups: Groups,
         /// The hosts of their voters.
-        #[arg(long, required = true, value_name = "HOSTS", value_parser = host, value_delimiter = ',')]
-        voters: Vec<NodeId>,
+        #[arg(long, required = true, value_name = "HOSTS", value_parser = list_of(host))]
+        voters: Vec<List<NodeId>>,
         /// The hosts of their learners.
-        #[arg(long, value_name = "HOSTS", value_parser = host, value_delimiter = ',')]
-        learners: Vec<NodeId>,
+        #[arg(long, value_name = "HOSTS", value_parser = list_of(host))]
+        learners: Vec<List<NodeId>>,
     },
     /// Delete groups with all of their data.
     Remove {
@@ -121,8 +121,8 @@ pub(crate) enum Command {
         #[arg(value_parser = host)]
         host: NodeId,
         /// The hosts that may take the replicas. [default: all others]
-        #[arg(long, value_name = "HOSTS", value_parser = host, value_delimiter = ',')]
-        onto: Vec<NodeId>,
+        #[arg(long, value_name = "HOSTS", value_parser = list_of(host))]
+        onto: Vec<List<NodeId>>,
     },
     /// Give a host the replicas of one whose disk is lost.
     Replace {
@@ -151,11 +151,11 @@ pub(crate) enum Command {
     /// Replace the list of hosts. Hosts that it lacks are forgotten, also after restarts.
     SetHosts {
         /// All hosts with the addresses at which they reach each other.
-        #[arg(value_name = "ID=HOST:PORT,...", value_parser = host_list)]
-        list: HostList,
+        #[arg(value_name = "ID=HOST:PORT,...", value_parser = host_list, required = true)]
+        list: Vec<List<(NodeId, String)>>,
         /// The hosts that get the list. [default: all in the list]
-        #[arg(long, value_name = "HOSTS", value_parser = host, value_delimiter = ',')]
-        at: Vec<NodeId>,
+        #[arg(long, value_name = "HOSTS", value_parser = list_of(host))]
+        at: Vec<List<NodeId>>,
     },
     /// Check that a host may stop, transfer its leadership, and stop it.
     Stop {
@@ -180,18 +180,14 @@ pub(crate) enum Command {
     Restore {
         folder: PathBuf,
         /// Put the replicas of former hosts on others, such as 1=4,2=5.
-        #[arg(long, value_name = "OLD=NEW,...", value_parser = renaming, value_delimiter = ',')]
-        map: Vec<Renaming>,
+        #[arg(long, value_name = "OLD=NEW,...", value_parser = list_of(renaming))]
+        map: Vec<List<Renaming>>,
     },
 }
 
 /// The groups in one argument.
 #[derive(Clone, Debug)]
 pub(crate) struct Groups(pub(crate) BTreeSet<GroupId>);
-
-/// The hosts with their addresses for peers.
-#[derive(Clone, Debug)]
-pub(crate) struct HostList(pub(crate) Vec<(NodeId, String)>);
 
 /// The voters of some groups.
 #[derive(Clone, Debug)]
@@ -205,6 +201,57 @@ pub(crate) struct Placement {
 pub(crate) struct Renaming {
     pub(crate) old: NodeId,
     pub(crate) new: NodeId,
+}
+
+impl Arguments {
+    /// Parses the command line, or exits with the cause.
+    ///
+    /// Options may stand before and after the command. Clap's `global` would drop the earlier one,
+    /// which suits only the timeout, so each command gets its own copy of the others.
+    pub(crate) fn read() -> Self {
+        let target = Target::augment_args(clap::Command::new("target"));
+        let copied = || target.get_arguments().filter(|arg| !arg.is_global_set());
+        let mut program = Self::command().mut_subcommands(|command| command.args(copied()));
+        let matches = program.get_matches_mut();
+        let arguments = Self::from_arg_matches(&matches).and_then(|mut arguments| {
+            if let Some((_, later)) = matches.subcommand() {
+                arguments.target.add(Target::from_arg_matches(later)?)?;
+            }
+            Ok(arguments)
+        });
+        arguments.unwrap_or_else(|error| error.format(&mut program).exit())
+    }
+}
+
+impl Target {
+    /// Adds the options that follow the command.
+    fn add(&mut self, later: Self) -> Result<(), clap::Error> {
+        self.to.extend(later.to);
+        set_once(
+            "--password-file",
+            &mut self.password_file,
+            later.password_file,
+        )?;
+        set_once("--tls-ca", &mut self.tls_ca, later.tls_ca)
+    }
+}
+
+fn set_once(
+    flag: &str,
+    file: &mut Option<PathBuf>,
+    later: Option<PathBuf>,
+) -> Result<(), clap::Error> {
+    let Some(later) = later else {
+        return Ok(());
+    };
+    let first = file.get_or_insert_with(|| later.clone());
+    if *first == later {
+        return Ok(());
+    }
+    let first = first.display();
+    let later = later.display();
+    let why = format!("expected one {flag}, found {first} and {later}");
+    Err(clap::Error::raw(ErrorKind::ArgumentConflict, why))
 }
 
 fn number(text: &str, what: &str) -> Result<u64, String> {
@@ -222,24 +269,28 @@ fn group(text: &str) -> Result<GroupId, String> {
 }
 
 fn groups(text: &str) -> Result<Groups, String> {
-    let mut groups = BTreeSet::new();
-    for part in text.split(',') {
-        let (first, last) = part.split_once('-').unwrap_or((part, part));
-        let (GroupId(first), GroupId(last)) = (group(first)?, group(last)?);
-        if last < first || last - first >= GROUPS_MAX {
-            return Err(format!(
-                "expected an ascending range of at most {GROUPS_MAX} groups, found '{part}'"
-            ));
-        }
-        groups.extend((first..=last).map(GroupId));
-    }
-    Ok(Groups(groups))
+    let ranges = list_of(group_range)(text)?;
+    Ok(Groups(ranges.into_iter().flatten().map(GroupId).collect()))
 }
 
-fn host_list(text: &str) -> Result<HostList, String> {
-    parse_nodes(text)
-        .map(HostList)
-        .map_err(|error| error.to_string())
+fn group_range(text: &str) -> Result<RangeInclusive<u64>, String> {
+    let (first, last) = text.split_once('-').unwrap_or((text, text));
+    let GroupId(first) = group(first)?;
+    let GroupId(last) = group(last)?;
+    if last < first || last - first >= GROUPS_MAX {
+        return Err(format!(
+            "expected an ascending range of at most {GROUPS_MAX} groups, found '{text}'"
+        ));
+    }
+    Ok(first..=last)
+}
+
+fn port(text: &str) -> Result<String, String> {
+    parse_address(text).map_err(|error| error.to_string())
+}
+
+fn host_list(text: &str) -> Result<List<(NodeId, String)>, String> {
+    parse_nodes(text).map_err(|error| error.to_string())
 }
 
 fn placement(text: &str) -> Result<Placement, String> {
@@ -248,7 +299,7 @@ fn placement(text: &str) -> Result<Placement, String> {
         .ok_or("expected GROUPS=HOSTS, such as 0-23=1,2,4")?;
     Ok(Placement {
         groups: groups(chosen)?,
-        voters: voters.split(',').map(host).collect::<Result<_, _>>()?,
+        voters: list_of(host)(voters)?,
     })
 }
 

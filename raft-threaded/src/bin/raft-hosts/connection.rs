@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use raft_core::groups::{Procedure, Report};
 use raft_core::{GroupId, NodeId};
-use raft_threaded::{AdminError, Password, RemoteAdmin, RemoteHosts, RemoteOptions};
+use raft_threaded::{AdminError, Password, RemoteAdmin, RemoteHosts, RemoteOptions, split_list};
 
 use crate::args::Target;
 use crate::outcome::Failure;
@@ -27,14 +27,10 @@ pub(crate) struct Connection {
 impl Connection {
     /// Creates the client from the arguments and the environment. It connects with the first call.
     pub(crate) fn open(target: &Target) -> Result<Self, Failure> {
-        let mut ports = target.to.clone();
+        let mut ports = target.to.concat();
         if ports.is_empty() {
-            let given = env::var("RAFT_HOSTS_TO").unwrap_or_default();
-            ports = given
-                .split([',', ' '])
-                .filter(|port| !port.is_empty())
-                .map(String::from)
-                .collect();
+            let given = env::var_os("RAFT_HOSTS_TO").unwrap_or_default();
+            ports = split_list(&given.to_string_lossy());
         }
         if ports.is_empty() {
             return Err(Failure::usage(

@@ -8,20 +8,20 @@
 mod args;
 mod connection;
 mod inspect;
+#[path = "../raft-kv/args/list.rs"]
+mod list;
 mod operate;
 mod outcome;
 mod progress;
 
 use std::process::ExitCode;
 
-use clap::Parser;
-
 use self::args::{Arguments, Command};
 use self::connection::Connection;
 use self::outcome::{Failure, Outcome};
 
 fn main() -> ExitCode {
-    let arguments = Arguments::parse();
+    let arguments = Arguments::read();
     let result =
         Connection::open(&arguments.target).and_then(|hosts| run(&hosts, arguments.command));
     outcome::finish(result, arguments.json)
@@ -31,8 +31,8 @@ fn run(hosts: &Connection, command: Command) -> Result<Outcome, Failure> {
     match command {
         Command::List { group: None } => inspect::list(hosts),
         Command::List { group: Some(group) } => inspect::replicas(hosts, group),
-        Command::Status { hosts: chosen } => inspect::status(hosts, &chosen),
-        Command::Troubles { hosts: chosen } => inspect::troubles(hosts, &chosen),
+        Command::Status { hosts: chosen } => inspect::status(hosts, &chosen.concat()),
+        Command::Troubles { hosts: chosen } => inspect::troubles(hosts, &chosen.concat()),
         Command::Check { host: None, wait } => {
             inspect::repeat(wait, || inspect::check_cluster(hosts))
         }
@@ -40,22 +40,22 @@ fn run(hosts: &Connection, command: Command) -> Result<Outcome, Failure> {
             host: Some(host),
             wait,
         } => inspect::repeat(wait, || inspect::check_stop(hosts, host)),
-        Command::Create { groups, voters } => operate::create(hosts, &groups, &voters),
+        Command::Create { groups, voters } => operate::create(hosts, &groups, &voters.concat()),
         Command::Move {
             groups,
             voters,
             learners,
-        } => operate::move_groups(hosts, &groups, voters, learners),
+        } => operate::move_groups(hosts, &groups, voters.concat(), learners.concat()),
         Command::Remove { groups, yes } => operate::remove(hosts, &groups, yes),
-        Command::Drain { host, onto } => operate::drain(hosts, host, &onto),
+        Command::Drain { host, onto } => operate::drain(hosts, host, &onto.concat()),
         Command::Replace { old, new, wanted } => operate::replace(hosts, old, new, wanted),
         Command::Balance => operate::balance(hosts),
         Command::Close { host } => operate::set_closed(hosts, host, true),
         Command::Open { host } => operate::set_closed(hosts, host, false),
-        Command::SetHosts { list, at } => operate::set_hosts(hosts, &list.0, &at),
+        Command::SetHosts { list, at } => operate::set_hosts(hosts, &list.concat(), &at.concat()),
         Command::Stop { host, force, limit } => operate::stop(hosts, host, force, limit),
         Command::Backup { folder, stale } if stale => operate::backup_stale(hosts, &folder),
         Command::Backup { folder, .. } => operate::backup(hosts, &folder),
-        Command::Restore { folder, map } => operate::restore(hosts, &folder, &map),
+        Command::Restore { folder, map } => operate::restore(hosts, &folder, &map.concat()),
     }
 }

@@ -88,7 +88,14 @@ pub(crate) fn replace(
 ) -> Result<Outcome, Failure> {
     let mut placed = BTreeMap::new();
     for Placement { groups, voters } in wanted {
-        placed.extend(groups.0.into_iter().map(|group| (group, voters.clone())));
+        check_distinct(voters.iter().copied())?;
+        for group in groups.0 {
+            if *placed.entry(group).or_insert_with(|| voters.clone()) != voters {
+                return Err(Failure::usage(format_args!(
+                    "expected one list of voters for each group in --wanted, found two for group {group}"
+                )));
+            }
+        }
     }
     let report = hosts
         .remote
@@ -199,6 +206,7 @@ pub(crate) fn restore(
     folder: &Path,
     map: &[Renaming],
 ) -> Result<Outcome, Failure> {
+    check_distinct(map.iter().map(|renaming| renaming.old))?;
     let place = |_group, mut former: GroupHosts| {
         for host in former.voters.iter_mut().chain(&mut former.learners) {
             let renaming = map.iter().find(|renaming| renaming.old == *host);

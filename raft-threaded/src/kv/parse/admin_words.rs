@@ -8,7 +8,7 @@ use raft_core::{EntryId, Index, NodeId, Term};
 
 use super::table::{is, shown};
 use crate::base::text;
-use crate::types::address::{InvalidNode, listed, parse_address, parse_node_id, parse_nodes};
+use crate::types::address::{InvalidNode, parse_address, parse_node_id, parse_nodes, split_list};
 use crate::types::membership::Force;
 
 /// The arguments after a command's name: operands, then options in any order.
@@ -120,9 +120,8 @@ pub(crate) fn entry_id(word: &Bytes) -> Option<EntryId> {
 /// Parses the ids of nodes, with spaces or commas between them.
 pub(super) fn node_ids(words: &[Bytes]) -> Result<Vec<NodeId>, String> {
     let text = words.join(&b' ');
-    let text = String::from_utf8_lossy(&text);
-    let nodes = listed(&text).map(|id| node_id(&Bytes::copy_from_slice(id.as_bytes())));
-    nodes.collect()
+    let ids = split_list(&String::from_utf8_lossy(&text));
+    ids.into_iter().map(|id| node_id(&id.into())).collect()
 }
 
 /// Parses nodes and their addresses: `id host:port …`, or `id=host:port …` as in `raft-kv attach`. Returns `None` if an

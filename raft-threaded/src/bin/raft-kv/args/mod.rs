@@ -1,6 +1,7 @@
 //! Parsers for values of flags and settings. Each error says what was expected; clap adds what was found.
 
 pub(crate) mod environment;
+pub(crate) mod list;
 pub(crate) mod nodes;
 pub(crate) mod paths;
 

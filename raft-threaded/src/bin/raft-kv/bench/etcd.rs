@@ -66,10 +66,11 @@ async fn load(plan: &Arguments, mut meter: Meter) -> Result<Rc<Shared>, Failure>
 async fn connect(plan: &Arguments) -> Result<Vec<KvClient>, Failure> {
     let clients = plan.clients;
     let enough = (clients / CLIENTS_PER_CONNECTION).clamp(1, CONNECTIONS_MAX);
-    let all = enough.max(plan.to.len()).min(clients);
+    let servers = plan.servers();
+    let all = enough.max(servers.len()).min(clients);
     let mut connections = Vec::new();
     for connection in 0..all {
-        let to = &plan.to[connection % plan.to.len()];
+        let to = &servers[connection % servers.len()];
         let failed = |error: Error| {
             let number = connection + 1;
             let error = sentence(&error);

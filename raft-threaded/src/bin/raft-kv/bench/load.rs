@@ -49,9 +49,9 @@ impl Load {
         let timer = Timer::new(&poll, TIMER)?;
         let mut connections = Vec::with_capacity(plan.clients);
         // Resolve each name only once.
-        let mut found = plan.to.clone();
+        let mut found = plan.servers();
         for client in 0..plan.clients {
-            let server = client % plan.to.len();
+            let server = client % found.len();
             let stream = connect(&found[server], CONNECT_TIMEOUT)
                 .map_err(|error| no_connection(plan, client, &error))?;
             found[server] = stream.peer_addr()?.to_string();
@@ -262,11 +262,12 @@ impl Load {
 }
 
 fn no_connection(plan: &Arguments, client: usize, error: &io::Error) -> String {
-    let to = &plan.to[client % plan.to.len()];
+    let servers = plan.servers();
+    let to = &servers[client % servers.len()];
     let number = client + 1;
     let all = plan.clients;
     // If some connections succeeded, a server does listen; this side may have reached a limit.
-    let question = if client < plan.to.len() {
+    let question = if client < servers.len() {
         "; does a server listen there?"
     } else {
         ""

@@ -30,6 +30,7 @@ use self::requests::Mix;
 use self::schedule::{End, Schedule};
 use super::args;
 use super::args::environment::variable;
+use super::args::list::{List, list_of};
 use super::failure::Failure;
 #[cfg(not(feature = "etcd"))]
 use super::failure::not_understood;
@@ -71,11 +72,10 @@ pub(super) struct Arguments {
     #[arg(
         long,
         value_name = "HOST:PORT,…",
-        value_delimiter = ',',
-        value_parser = args::endpoint,
+        value_parser = list_of(args::endpoint),
         required = true
     )]
-    to: Vec<String>,
+    to: Vec<List<String>>,
     /// Load etcd servers; requires a raft-kv built with `--features etcd`.
     #[arg(long)]
     etcd: bool,
@@ -123,6 +123,10 @@ pub(super) struct Arguments {
 }
 
 impl Arguments {
+    fn servers(&self) -> Vec<String> {
+        self.to.concat()
+    }
+
     fn schedule(&self) -> Schedule {
         let warm_up = self.warmup * SECOND;
         let at = End::At(warm_up + self.seconds * SECOND);
@@ -136,6 +140,11 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
             "bench does not support encryption, but {TLS_CA} is set: unset it, and load an unencrypted port"
         )
         .into());
+    }
+    if let Some(unused) = arguments.servers().get(arguments.clients) {
+        eprintln!(
+            "raft-kv: warning: there are fewer --clients than servers, so those from {unused} on get no load"
+        );
     }
     // Fail before the load runs if the page cannot be written.
     let html = match &arguments.html {

@@ -43,7 +43,7 @@ fn subtitle(report: &Report<'_>) -> String {
     };
     format!(
         "{}: {} with {} each, {rate}; {} % reads, {} keys, values of {} bytes, seed {}",
-        load.to.join(", "),
+        load.servers().join(", "),
         counted(load.clients, "client"),
         counted(load.pipeline, "request"),
         load.mix.reads,

@@ -80,7 +80,7 @@ impl Report<'_> {
             ((*name).to_string(), json!(latency / 1_000))
         });
         json!({
-            "to": load.to,
+            "to": load.servers(),
             "clients": load.clients,
             "pipeline": load.pipeline,
             "rate": load.rate,

@@ -1,6 +1,7 @@
 //! Commands that change a running cluster. Any node of the cluster accepts them.
 
 use crate::args;
+use crate::args::list::{List, list_of};
 use crate::args::nodes::{NodeAddress, NodeAddresses, all, each_once};
 use crate::failure::Failure;
 use crate::request::target::Target;
@@ -54,8 +55,8 @@ pub(crate) struct Detach {
     #[command(flatten)]
     to: Target,
     /// The ids of the nodes.
-    #[arg(value_name = "ID", value_parser = args::node_id, value_delimiter = ',', required = true)]
-    nodes: Vec<u64>,
+    #[arg(value_name = "ID", value_parser = list_of(args::node_id), required = true)]
+    nodes: Vec<List<u64>>,
     #[command(flatten)]
     expect: Expect,
 }
@@ -85,8 +86,8 @@ pub(crate) struct Nodes {
     #[command(flatten)]
     to: Target,
     /// The ids of the nodes, which change together.
-    #[arg(value_name = "ID", value_parser = args::node_id, value_delimiter = ',', required = true)]
-    nodes: Vec<u64>,
+    #[arg(value_name = "ID", value_parser = list_of(args::node_id), required = true)]
+    nodes: Vec<List<u64>>,
     #[command(flatten)]
     expect: Expect,
 }
@@ -162,9 +163,10 @@ pub(crate) fn attach(arguments: Attach) -> Result<(), Failure> {
 }
 
 pub(crate) fn detach(arguments: Detach) -> Result<(), Failure> {
-    each_once(arguments.nodes.iter().copied())?;
-    let order = words("RAFT.DETACH", arguments.nodes.iter().map(u64::to_string));
-    let done = format!("detached {}", list(arguments.nodes.iter().copied()));
+    let nodes = arguments.nodes.concat();
+    each_once(nodes.iter().copied())?;
+    let order = words("RAFT.DETACH", nodes.iter().map(u64::to_string));
+    let done = format!("detached {}", list(nodes.iter().copied()));
     arguments.to.change(order, arguments.expect, &done)
 }
 
@@ -184,9 +186,10 @@ pub(crate) fn demote(arguments: Nodes) -> Result<(), Failure> {
 }
 
 fn change_role(verb: &str, arguments: Nodes, [one, several]: [&str; 2]) -> Result<(), Failure> {
-    each_once(arguments.nodes.iter().copied())?;
-    let order = words(verb, arguments.nodes.iter().map(u64::to_string));
-    let done = match &arguments.nodes[..] {
+    let nodes = arguments.nodes.concat();
+    each_once(nodes.iter().copied())?;
+    let order = words(verb, nodes.iter().map(u64::to_string));
+    let done = match &nodes[..] {
         [node] => format!("node {node} {one}"),
         nodes => format!("nodes {} {several}", list(nodes.iter().copied())),
     };

@@ -8,6 +8,7 @@ use raft_core::record::Archive;
 use raft_threaded::resp::Reply;
 use raft_threaded::{RecordError, collect_history, save_recording};
 
+use crate::args::list::{List, list_of};
 use crate::args::{self, paths};
 use crate::failure::Failure;
 use crate::request::CallError;
@@ -31,8 +32,8 @@ pub(crate) struct Arguments {
     #[command(flatten)]
     to: Target,
     /// The client addresses of several nodes, instead of --to.
-    #[arg(long, value_name = "HOST:PORT", value_parser = args::host_port, value_delimiter = ',', conflicts_with = "to")]
-    from: Vec<String>,
+    #[arg(long, value_name = "HOST:PORT", value_parser = list_of(args::host_port), conflicts_with = "to")]
+    from: Vec<List<String>>,
     /// The data folder of a node, which need not run. It can be given several times, also with --from.
     #[arg(long, value_name = "DIR", value_parser = paths::folder(), conflicts_with = "to")]
     data: Vec<PathBuf>,
@@ -42,7 +43,7 @@ pub(crate) struct Arguments {
 }
 
 pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
-    let from = &arguments.from;
+    let from = &arguments.from.concat();
     let data = &arguments.data;
     let file = &arguments.file;
     let name = file.to_string_lossy();

@@ -9,6 +9,7 @@ use serde_json::Value;
 
 use super::status::{different_versions, disk_state, size};
 use crate::args;
+use crate::args::list::{List, list_of};
 use crate::clock::{now, sleep};
 use crate::failure::{Failure, note_output};
 use crate::request::ask_status;
@@ -31,8 +32,8 @@ Examples:
   raft-kv top --times 1 db1:6379 db2:6379 db3:6379")]
 pub(crate) struct Arguments {
     /// The client addresses of the nodes.
-    #[arg(value_name = "HOST:PORT", value_parser = args::host_port, value_delimiter = ',', default_value = "127.0.0.1:6379")]
-    nodes: Vec<String>,
+    #[arg(value_name = "HOST:PORT", value_parser = list_of(args::host_port), default_value = "127.0.0.1:6379")]
+    nodes: Vec<List<String>>,
     /// Seconds between two refreshes.
     #[arg(long, value_name = "SECONDS", default_value_t = 1, value_parser = args::seconds(1..=3_600))]
     interval: u64,
@@ -45,15 +46,16 @@ pub(crate) struct Arguments {
 type Sample = Result<Value, String>;
 
 pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
+    let nodes = arguments.nodes.concat();
     let interval = Duration::from_secs(arguments.interval);
     let mut before: Option<(Instant, Vec<Sample>)> = None;
     for time in 1.. {
         let at = now();
-        let samples = arguments.nodes.iter().map(|node| sample(node));
+        let samples = nodes.iter().map(|node| sample(node));
         let samples: Vec<Sample> = samples.collect();
         let since = before.as_ref();
         let since = since.map(|(then, samples)| (at.duration_since(*then), &samples[..]));
-        let table = table(&arguments.nodes, &samples, since);
+        let table = table(&nodes, &samples, since);
         if io::stdout().is_terminal() && arguments.times.is_none() {
             print!("{CLEAR_SCREEN}");
         }

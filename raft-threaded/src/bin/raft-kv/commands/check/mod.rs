@@ -6,6 +6,7 @@ use raft_core::codec::UPGRADE_ADVICE;
 use serde_json::Value;
 
 use super::status::{different_versions, shown};
+use crate::args::list::{List, list_of};
 use crate::failure::Failure;
 use crate::request::{STATUS_TIMEOUT, ask_status, call, confirming_read};
 use crate::{args, tolerance};
@@ -25,8 +26,8 @@ Example:
   raft-kv check db1:6379 db2:6379 db3:6379")]
 pub(crate) struct Arguments {
     /// The client addresses of all voters, and of the learners to check.
-    #[arg(value_name = "HOST:PORT", value_parser = args::host_port, value_delimiter = ',', default_value = "127.0.0.1:6379")]
-    nodes: Vec<String>,
+    #[arg(value_name = "HOST:PORT", value_parser = list_of(args::host_port), default_value = "127.0.0.1:6379")]
+    nodes: Vec<List<String>>,
 }
 
 /// The versions that a cluster has to leave before it gets this one.
@@ -36,7 +37,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let mut problems = Vec::new();
     let mut warnings = Vec::new();
     let mut statuses = Vec::new();
-    for node in &arguments.nodes {
+    for node in &arguments.nodes.concat() {
         // A status may be out of date. A read proves that the node, the leader and a majority reach each other now.
         let read = call(node, &confirming_read(), STATUS_TIMEOUT);
         match ask_status(node, STATUS_TIMEOUT) {
