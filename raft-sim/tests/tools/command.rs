@@ -91,6 +91,55 @@ fn a_run_is_replayed_as_text_and_web_page() {
 }
 
 #[test]
+fn lists_add_up_in_any_spelling() {
+    let replay = |filters: &[&str]| {
+        let output = raft_sim(&[&["replay", "7", "--time=2s", "--nodes=3"], filters].concat());
+        assert_eq!(output.status.code(), Some(0), "{}", stderr(&output));
+        stdout(&output)
+    };
+    let repeated = replay(&["--node=1", "--node=2", "--kind=role", "--kind=commit"]);
+    assert_eq!(replay(&["--node=1, 2,", "--kind=role;commit"]), repeated);
+    assert_ne!(replay(&["--node=2", "--kind=role commit"]), repeated);
+
+    let graph = raft_sim(&["graphs", "--nodes=3", "--graph=1-3, 2>1", "--graph=2>3"]);
+    assert!(stdout(&graph).contains("`1-3 2>1 2>3` led by 2"));
+}
+
+/// Regression: the flags were ignored, and the user took the result for that of another run.
+#[test]
+fn flags_without_effect_are_refused() {
+    let folder = tempfile::tempdir().unwrap();
+    let schedule = folder.path().join("schedule");
+    std::fs::write(&schedule, "nodes 1\nstart 1\n").unwrap();
+    let schedule = schedule.to_str().unwrap();
+    for (arguments, cause) in [
+        (["replay", schedule, "--nodes=3"], "its own settings"),
+        (["shrink", schedule, "--compare"], "its own settings"),
+        (["run", "--without-nodes", "--groups"], "cannot be used"),
+    ] {
+        let output = raft_sim(&arguments);
+        assert_eq!(output.status.code(), Some(2), "{arguments:?}");
+        assert!(stderr(&output).contains(cause), "{}", stderr(&output));
+    }
+}
+
+/// Regression: `UPDATE_EXPECT=0` overwrote the expected states, so every scenario passed.
+#[test]
+fn scenarios_are_not_updated_if_the_variable_says_no() {
+    let folder = tempfile::tempdir().unwrap();
+    let wrong = folder.path().join("wrong.txt");
+    std::fs::write(&wrong, "cluster 1\ncampaign 1\n----\n1: down\n").unwrap();
+    for off in ["", "0"] {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_raft-sim"));
+        command
+            .arg("scenario")
+            .arg(&wrong)
+            .env("UPDATE_EXPECT", off);
+        assert_eq!(command.output().unwrap().status.code(), Some(100));
+    }
+}
+
+#[test]
 fn a_seed_without_a_violation_cannot_be_shrunk() {
     let output = raft_sim(&["shrink", "7", "--time", "1s"]);
     assert_eq!(output.status.code(), Some(4));

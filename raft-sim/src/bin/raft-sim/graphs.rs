@@ -4,7 +4,7 @@ use raft_sim::Happening;
 use raft_sim::graphs::{Course, Digraph, GraphReport, NODES_MAX, Survey, timeouts};
 
 use crate::run::{Shard, in_parallel, parse_shard, print_json, progress};
-use crate::text::number;
+use crate::text::{number, split_list};
 use crate::{Ending, Failure};
 
 /// Test which clusters can commit while links stay cut
@@ -36,7 +36,7 @@ pub(crate) struct Arguments {
     sample: Option<u64>,
     /// Run only this graph, and print its elections: 1-2 is a link in both directions, 1>2 in one.
     #[arg(long, value_name = "LINKS", conflicts_with_all = ["sample", "shard", "json"])]
-    graph: Option<String>,
+    graph: Vec<String>,
     /// Run only every N-th graph, starting with the K-th.
     #[arg(long, value_name = "K/N", default_value = "1/1", value_parser = parse_shard)]
     shard: Shard,
@@ -52,8 +52,9 @@ pub(crate) struct Arguments {
 
 pub(crate) fn run(arguments: &Arguments) -> Result<Ending, Failure> {
     arguments.planting.plant()?;
-    if let Some(links) = &arguments.graph {
-        let graph = Digraph::parse(arguments.nodes, links);
+    if !arguments.graph.is_empty() {
+        let links = Vec::from_iter(arguments.graph.iter().flat_map(|list| split_list(list)));
+        let graph = Digraph::parse(arguments.nodes, &links.join(" "));
         let graph = graph.map_err(Failure::usage)?;
         return Ok(tell(graph, arguments.rounds));
     }

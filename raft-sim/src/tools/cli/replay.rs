@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use crate::{Happening, Schedule, Trace, Violation};
 use raft_core::NodeId;
 
+use super::text::{List, list_of};
 use super::{Ending, Failure, Program, files, scope, text};
 
 /// The run to replay: a seed or a schedule file.
@@ -60,7 +61,7 @@ impl Source {
                 path.display()
             ))),
             Self::File(path) => {
-                let schedule = read_schedule(path)?;
+                let schedule = read_schedule(path, scope)?;
                 let played = schedule.play(true);
                 Ok(Seen {
                     title: path.display().to_string(),
@@ -74,8 +75,14 @@ impl Source {
     }
 }
 
-pub(super) fn read_schedule(path: &Path) -> Result<Schedule, Failure> {
+pub(super) fn read_schedule(path: &Path, scope: &scope::Arguments) -> Result<Schedule, Failure> {
     let name = path.display();
+    if *scope != scope::Arguments::default() {
+        return Err(Failure::Usage(format!(
+            "expected a seed for flags such as --nodes, --time or --profile, found {name}: a \
+             schedule has its own settings"
+        )));
+    }
     let told = |error| format!("expected a seed or a schedule file, found {name}: {error}");
     let text = text::read(path).map_err(told).map_err(Failure::Usage)?;
     let schedule = Schedule::parse(&text).map_err(|error| Failure::invalid(path, &error))?;
@@ -98,13 +105,13 @@ pub struct Arguments {
     source: Source,
     #[command(flatten)]
     scope: scope::Arguments,
-    /// Only events of this node, and messages from or to it; may be repeated.
-    #[arg(long, value_parser = text::node)]
-    node: Vec<u64>,
-    /// Only events of this kind: role, commit, durable, log, message, down, up, cut, heal, disk, clock, pause,
-    /// ask, answer, alert, note; may be repeated.
-    #[arg(long, value_parser = KINDS)]
-    kind: Vec<String>,
+    /// Only events of these nodes, such as 1,2, and messages from or to them; may be repeated.
+    #[arg(long, value_parser = list_of(text::node))]
+    node: Vec<List<u64>>,
+    /// Only events of these kinds: role, commit, durable, log, message, down, up, cut, heal, disk,
+    /// clock, pause, ask, answer, alert, note; may be repeated.
+    #[arg(long, value_parser = list_of(kind))]
+    kind: Vec<List<&'static str>>,
     /// Only events at or after this simulated millisecond.
     #[arg(long, value_name = "MS", default_value_t = 0, value_parser = text::millis)]
     from: u64,
@@ -131,12 +138,18 @@ const KINDS: [&str; 16] = [
     "pause", "ask", "answer", "alert", "note",
 ];
 
+fn kind(text: &str) -> Result<&'static str, String> {
+    let kind = KINDS.into_iter().find(|kind| *kind == text);
+    kind.ok_or_else(|| format!("expected one of {}; found '{text}'", KINDS.join(", ")))
+}
+
 impl Arguments {
     fn wants(&self, what: &Happening) -> bool {
-        let is_listed = |node: NodeId| self.node.contains(&node.0);
+        let is_listed = |node: NodeId| self.node.iter().any(|list| list.contains(&node.0));
         let is_sender = matches!(what, Happening::Message { from, .. } if is_listed(*from));
         let node = self.node.is_empty() || what.node().is_some_and(is_listed) || is_sender;
-        node && (self.kind.is_empty() || self.kind.iter().any(|kind| kind == what.kind()))
+        let is_of_kind = self.kind.iter().any(|list| list.contains(&what.kind()));
+        node && (self.kind.is_empty() || is_of_kind)
     }
 }
 

@@ -9,7 +9,7 @@ use crate::simulation::{Profile, Runner};
 /// The fewest and the most groups, unless the program sets them.
 const GROUPS: (u64, u64) = (2, 30);
 
-#[derive(Clone, Debug, clap::Args)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, clap::Args)]
 #[group(id = "scope")]
 pub struct Arguments {
     /// Number of voters [1 to 64]; by default each seed draws it from 1 to 12.
@@ -41,7 +41,7 @@ pub struct Arguments {
     #[arg(long, requires = "groups")]
     procedures: bool,
     /// Send the requests straight to the state machine, which is much faster.
-    #[arg(long)]
+    #[arg(long, conflicts_with_all = ["groups", "compare"])]
     without_nodes: bool,
     #[command(flatten)]
     pub planting: Planting,
@@ -72,7 +72,7 @@ impl Arguments {
     }
 }
 
-#[derive(Clone, Debug, clap::Args)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, clap::Args)]
 pub struct Planting {
     /// Plant a bug in the code under test, by its id.
     #[cfg_attr(raft_planted, arg(long))]

@@ -51,7 +51,7 @@ fn showing_attempts<T>(work: impl FnOnce(&dyn Fn(u64)) -> T) -> T {
 }
 
 fn shrink_file(arguments: &Arguments, path: &Path) -> Result<Ending, Failure> {
-    let schedule = read_schedule(path)?;
+    let schedule = read_schedule(path, &arguments.scope)?;
     let shrunk = showing_attempts(|progress| schedule.shrink_with(progress));
     let Some((violation, shrunk)) = shrunk else {
         super::print(&format!("{}: no invariant is violated\n", path.display()));

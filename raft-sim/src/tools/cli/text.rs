@@ -56,6 +56,29 @@ pub fn node(text: &str) -> Result<u64, String> {
     id.ok_or_else(|| "expected the id of a node, for instance 3".to_string())
 }
 
+/// The items in one argument. A field of the type `Vec<List<T>>` has those of each repetition.
+///
+/// Without the alias, clap's derive macro would expect a parser for single items.
+pub type List<T> = Vec<T>;
+
+/// Splits a list as `raft-kv` does: at any run of commas, semicolons, spaces and line ends.
+pub fn split_list(text: &str) -> impl Iterator<Item = &str> {
+    let items = text.split(|c: char| c.is_whitespace() || matches!(c, ',' | ';'));
+    items.map(trimmed).filter(|item| !item.is_empty())
+}
+
+/// Returns a parser for lists of these items. It refuses an empty list.
+pub fn list_of<T>(
+    item: fn(&str) -> Result<T, String>,
+) -> impl Fn(&str) -> Result<List<T>, String> + Clone {
+    move |text| {
+        if split_list(text).next().is_none() {
+            return Err("expected a list of at least one item, found none".to_string());
+        }
+        split_list(text).map(item).collect()
+    }
+}
+
 /// Parses a duration with its unit.
 pub fn time(text: &str) -> Result<Span, String> {
     let text = trimmed(text);
