@@ -137,6 +137,55 @@ fn all_nodes_can_return_at_new_addresses() {
     });
 }
 
+/// Regression: only the last `--peers` counted, so a node formed a cluster of its own.
+#[test]
+fn repeated_lists_add_up_with_that_of_the_file() {
+    let mut cluster = empty_nodes();
+    let places: Vec<String> = cluster.nodes.iter().map(Node::place).collect();
+    for node in &mut cluster.nodes {
+        // The flags override the address of node 1.
+        let file = node.data.with_extension("toml");
+        let text = format!("peers = ['1=127.0.0.1:1', '{}']", places[1]);
+        fs::write(&file, text).unwrap();
+        node.flags = vec![
+            "--form-cluster".to_string(),
+            format!("--config={}", file.display()),
+            format!("--peers={}", places[0]),
+            format!("--peers={};", places[2]),
+            format!("--peers={}", node.place()),
+        ];
+        node.start();
+    }
+    for node in &cluster.nodes {
+        wait_until_member(node);
+        eventually("all members", || {
+            let members = run(&["members", "--to", &node.to()]).out;
+            let is_listed = |node: &Node| members.contains(&format!("127.0.0.1:{}", node.peer));
+            cluster.nodes.iter().all(is_listed).then_some(())
+        });
+    }
+}
+
+#[test]
+fn contradicting_settings_are_refused() {
+    let folder = tempfile::tempdir().unwrap();
+    let data = folder.path().join("node");
+    let file = folder.path().join("node.toml");
+    fs::write(&file, "slow_ms = 1\nslow-ms = 2\n").unwrap();
+    let config = format!("--config={}", file.display());
+    for (flags, reason) in [
+        (["--peers=1=a:1", "--peers=1=b:1"], "node 1 is named twice"),
+        (["--join", "--peers=1=::1:2"], "lacks a port or brackets"),
+        (["--join", "--id=2"], "expected one --id, found 1 and 2"),
+        (["--join", &config], "duplicate field `slow_ms`"),
+    ] {
+        let serve = ["serve", "--id=1", "--data", data.to_str().unwrap()];
+        let ran = run(&[&serve[..], &flags].concat());
+        assert_eq!(ran.code, Some(2), "{flags:?}: {}", ran.err);
+        assert!(ran.err.contains(reason), "{flags:?}: {}", ran.err);
+    }
+}
+
 #[test]
 fn a_wrong_list_is_refused_before_a_folder_is_created() {
     let folder = tempfile::tempdir().unwrap();

@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use raft_core::PeerList;
 use raft_threaded::kv::{Access, Password, PasswordError};
 use raft_threaded::{Secret, SecretError, SecretRound, TlsOptions};
 
@@ -32,11 +33,8 @@ impl Settings {
 
     /// Refuses a password that a list of peers would bypass, also on loopback. Any process at the
     /// address of a stopped node would be made a voter, and serve all data without the password.
-    pub(super) fn check_listed_peers(&self) -> Result<(), Failure> {
-        let lists_others = self
-            .peers
-            .as_ref()
-            .is_some_and(|list| list.iter().count() > 1);
+    pub(super) fn check_listed_peers(&self, peers: Option<&PeerList>) -> Result<(), Failure> {
+        let lists_others = peers.is_some_and(|list| list.iter().count() > 1);
         let is_protected = self.secret_file.is_some() || self.tls_ca.is_some();
         let is_open = lists_others && !is_protected && !self.trusted_network;
         if is_open && self.require_pass_file.is_some() {

@@ -3,7 +3,9 @@
 use std::io::{self, IsTerminal};
 use std::sync::Mutex;
 
+use raft_threaded::split_list;
 use tracing_appender::non_blocking::{NonBlockingBuilder, WorkerGuard};
+use tracing_subscriber::filter::{Directive, EnvFilter};
 
 use super::serve::locked;
 use super::settings::LogFormat;
@@ -27,12 +29,8 @@ impl Drop for Log {
 }
 
 /// Starts logging; a server continues if its log cannot be written.
-pub(crate) fn start(filter: Option<&str>, format: Option<LogFormat>) -> Result<Log, Failure> {
-    let filter = filter.unwrap_or("info");
-    let read = read(filter).and_then(|read| {
-        tracing_subscriber::EnvFilter::try_new(read).map_err(|error| error.to_string())
-    });
-    let filter = read.map_err(|error| not_understood(format!("--log {filter}: {error}")))?;
+pub(crate) fn start(filters: &[String], format: Option<LogFormat>) -> Result<Log, Failure> {
+    let filter = combine(filters)?;
     let (lines, writing) = NonBlockingBuilder::default()
         .buffered_lines_limit(WAITING_MAX)
         .thread_name("raft-log-lines")
@@ -50,11 +48,31 @@ pub(crate) fn start(filter: Option<&str>, format: Option<LogFormat>) -> Result<L
     Ok(Log)
 }
 
+/// Adds filters up. The last level for a module counts.
+fn combine(filters: &[String]) -> Result<EnvFilter, Failure> {
+    let mut parts = Vec::new();
+    for filter in filters {
+        let wrong = |error: String| not_understood(format!("--log {filter}: {error}"));
+        for part in split_list(&read(filter).map_err(wrong)?) {
+            let part = part.parse::<Directive>();
+            parts.push(part.map_err(|error| wrong(error.to_string()))?);
+        }
+    }
+    if parts.is_empty() {
+        return Ok(EnvFilter::new("info"));
+    }
+    let none = EnvFilter::default();
+    Ok(parts.into_iter().fold(none, EnvFilter::add_directive))
+}
+
 /// Returns a filter in the spelling that the library reads. The library takes any unknown word for the name of a module, so
 /// after a typing error nothing would be logged.
 fn read(filter: &str) -> Result<String, String> {
-    let parts: Vec<String> = filter.split(',').map(read_part).collect();
-    if parts.iter().all(|part| is_unknown_word(part)) {
+    let parts: Vec<String> = split_list(filter)
+        .iter()
+        .map(|part| read_part(part))
+        .collect();
+    if !parts.is_empty() && parts.iter().all(|part| is_unknown_word(part)) {
         let expected = "error, warn, info or debug, or a filter such as raft_threaded=debug";
         return Err(format!("expected {expected}, found {}", trimmed(filter)));
     }
@@ -62,9 +80,9 @@ fn read(filter: &str) -> Result<String, String> {
 }
 
 fn read_part(part: &str) -> String {
-    let part = trimmed(part).replace("raft-", "raft_");
+    let part = part.replace("raft-", "raft_");
     match part.rsplit_once('=') {
-        Some((module, level)) => format!("{}={}", trimmed(module), level_of(trimmed(level))),
+        Some((module, level)) => format!("{module}={}", level_of(level)),
         None => level_of(&part).to_string(),
     }
 }
@@ -111,6 +129,19 @@ fn die_of_panics() {
 mod tests {
     use super::*;
 
+    #[test]
+    fn log_filters_add_up() {
+        let check = |filters: &[&str], expected: &str| {
+            let filters = Vec::from_iter(filters.iter().map(ToString::to_string));
+            assert_eq!(combine(&filters).unwrap().to_string(), expected);
+        };
+        check(&["raft=debug", "warn"], "raft=debug,warn");
+        check(&["warn raft=debug;"], "raft=debug,warn");
+        check(&["debug", "warn"], "warn");
+        check(&[""], "info");
+        check(&[], "info");
+    }
+
     /// Regression: with `--log "debug "`, `--log warning` or a typing error, nothing was logged.
     #[test]
     fn log_filters_are_read_as_meant() {
@@ -131,7 +162,7 @@ mod tests {
         ] {
             assert_eq!(read(typed).unwrap(), typed);
         }
-        for typed in ["inof", "verbose,all"] {
+        for typed in ["inof", "inof,", "verbose,all"] {
             let error = read(typed).unwrap_err();
             assert!(error.starts_with("expected error, warn"), "{error}");
         }

@@ -4,5 +4,6 @@ mod credentials;
 pub(crate) mod local;
 mod local_layout;
 mod logging;
+mod repeats;
 pub(crate) mod serve;
 mod settings;

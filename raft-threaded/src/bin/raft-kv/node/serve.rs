@@ -17,8 +17,8 @@ use raft_threaded::{
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
-use super::logging;
 use super::settings::Settings;
+use super::{logging, repeats};
 use crate::args::paths;
 use crate::failure::{Failure, not_understood};
 
@@ -37,7 +37,12 @@ const WHICH_ADDRESS: &str = "where to listen for peers? Give --peer-addr IP:PORT
 #[command(
     args_override_self = true,
     after_help = "\
---data and --peer-addr are required, as flags or in the file. If a flag is given twice, the last one counts.
+--data and --peer-addr are required, as flags or in the file.
+
+Repeated --peers and --log add up, also with those of the file. Otherwise a flag overrides the file.
+If a number or --log-format is given twice, the last one counts. Two different ids, folders, files
+or rounds are refused. So are two addresses to listen on, unless they overlap as 0.0.0.0:7101 and
+10.0.0.1:7101 do: then the last one counts.
 
 SIGTERM, SIGINT or Ctrl-C shuts the node down cleanly; a second signal ends it immediately. SIGHUP has no effect: changed
 files with passwords and certificates are used within a second without it.
@@ -71,6 +76,7 @@ pub(crate) struct Arguments {
 }
 
 pub(crate) fn run(arguments: Box<Arguments>) -> Result<(), Failure> {
+    repeats::check(std::env::args_os().skip(1))?;
     let mut settings = arguments.settings;
     if let Some(file) = &arguments.config {
         settings = settings.or(Settings::read(file)?);
@@ -80,7 +86,7 @@ pub(crate) fn run(arguments: Box<Arguments>) -> Result<(), Failure> {
     let tls = settings.tls()?;
     let peers = settings.peer_list()?;
     let secret = settings.secret()?;
-    let _log = logging::start(settings.log.as_deref(), settings.log_format)?;
+    let _log = logging::start(&settings.log, settings.log_format)?;
     let access = settings.access()?;
     if let Some(count @ 2..) = access.password.as_ref().map(Password::count) {
         tracing::warn!("each of the {count} lines of the password file is a valid password");
@@ -113,7 +119,7 @@ pub(crate) fn run(arguments: Box<Arguments>) -> Result<(), Failure> {
         access,
     };
     options.check_ports()?;
-    settings.check_listed_peers()?;
+    settings.check_listed_peers(peers.as_ref())?;
     prepare(&data, settings.id, if_empty, &listened)?;
     let stopper = Stopper::default();
     stop_on_signals(&stopper)?;

@@ -10,7 +10,10 @@ use raft_threaded::kv::{ClientLimits, Scripts};
 use raft_threaded::parse_nodes;
 use serde::Deserialize;
 
+use super::repeats::{Peer, add_peers};
 use crate::args::environment::read_text;
+use crate::args::list::List;
+use crate::args::nodes::each_once;
 use crate::args::{self, paths};
 use crate::failure::{Failure, not_understood};
 
@@ -39,9 +42,8 @@ fn quota(text: &str) -> Result<u64, String> {
     args::mebibytes(0..=u64::MAX / MIB)(text)
 }
 
-fn peers(text: &str) -> Result<PeerList, String> {
-    let nodes = parse_nodes(text).map_err(|error| error.to_string())?;
-    Ok(PeerList::new(nodes))
+fn peers(text: &str) -> Result<List<Peer>, String> {
+    parse_nodes(text).map_err(|error| error.to_string())
 }
 
 /// The settings of one node.
@@ -65,9 +67,10 @@ pub(super) struct Settings {
     pub(super) client_addr: Option<SocketAddr>,
     /// All nodes of the cluster, including this one, with the addresses at which peers reach them.
     /// These addresses take precedence until the cluster has stored them, so all can change at once.
+    /// May be repeated. IPv6 addresses need brackets.
     #[arg(long, value_name = "ID=HOST:PORT,...", value_parser = peers)]
     #[serde(deserialize_with = "written::peers")]
-    pub(super) peers: Option<PeerList>,
+    peers: Vec<List<Peer>>,
     /// Become a voter without an operator: create the cluster if all of --peers are empty, and
     /// otherwise join it. Creates the data folder, as --join does.
     #[arg(long)]
@@ -201,9 +204,11 @@ pub(super) struct Settings {
     #[arg(long, value_name = "FILE", value_parser = paths::input())]
     #[serde(alias = "tls-key")]
     pub(super) tls_key: Option<PathBuf>,
-    /// The log level: error, warn, info or debug, or a filter such as raft_threaded=debug [default: info].
+    /// The log level: error, warn, info or debug, or a filter such as raft_threaded=debug.
+    /// May be repeated [default: info].
     #[arg(long, value_name = "FILTER")]
-    pub(super) log: Option<String>,
+    #[serde(deserialize_with = "written::texts")]
+    pub(super) log: Vec<String>,
     /// The log format: text, or json with one object per line [default: text].
     #[arg(long, value_enum, ignore_case = true)]
     #[serde(alias = "log-format", deserialize_with = "written::log_format")]
@@ -233,10 +238,9 @@ mod written {
     use std::net::SocketAddr;
 
     use clap::ValueEnum;
-    use raft_core::PeerList;
     use serde::de::{Deserialize, Deserializer, Error};
 
-    use super::{LogFormat, Round};
+    use super::{List, LogFormat, Peer, Round};
     use crate::args;
 
     #[derive(serde::Deserialize)]
@@ -267,23 +271,27 @@ mod written {
         log_format: LogFormat = |text| LogFormat::from_str(text, true).map_err(|_| "expected text or json".to_string());
     }
 
-    /// Reads the peers from one text, or from a list of texts.
-    pub(super) fn peers<'de, D: Deserializer<'de>>(from: D) -> Result<Option<PeerList>, D::Error> {
+    pub(super) fn peers<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<List<Peer>>, D::Error> {
+        let peers = super::peers(&texts(from)?.join(","));
+        Ok(vec![peers.map_err(Error::custom)?])
+    }
+
+    /// Reads one text, or a list that stands for a repeated flag.
+    pub(super) fn texts<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<String>, D::Error> {
         #[derive(serde::Deserialize)]
-        #[serde(
-            untagged,
-            expecting = "expected a text such as \"1=db1:7101,2=db2:7101\", or a list of them"
-        )]
-        enum Peers {
-            Text(String),
-            List(Vec<String>),
+        #[serde(untagged, expecting = "expected a text, or a list of texts")]
+        enum Texts {
+            One(String),
+            Several(Vec<String>),
         }
 
-        let text = match Peers::deserialize(from)? {
-            Peers::Text(text) => text,
-            Peers::List(nodes) => nodes.join(","),
-        };
-        super::peers(&text).map(Some).map_err(Error::custom)
+        match Texts::deserialize(from)? {
+            Texts::One(text) => Ok(vec![text]),
+            Texts::Several(texts) if texts.is_empty() => {
+                Err(Error::custom("expected at least one text, found none"))
+            }
+            Texts::Several(texts) => Ok(texts),
+        }
     }
 
     fn parsed<'de, D: Deserializer<'de>, T>(
@@ -327,7 +335,7 @@ impl Settings {
             data: self.data.or(other.data),
             peer_addr: self.peer_addr.or(other.peer_addr),
             client_addr: self.client_addr.or(other.client_addr),
-            peers: self.peers.or(other.peers),
+            peers: add_peers(self.peers, &other.peers),
             form_cluster: self.form_cluster || other.form_cluster,
             replace_lost: self.replace_lost || other.replace_lost,
             heartbeat_ms: self.heartbeat_ms.or(other.heartbeat_ms),
@@ -354,21 +362,27 @@ impl Settings {
             tls_ca: self.tls_ca.or(other.tls_ca),
             tls_cert: self.tls_cert.or(other.tls_cert),
             tls_key: self.tls_key.or(other.tls_key),
-            log: self.log.or(other.log),
+            log: [other.log, self.log].concat(),
             log_format: self.log_format.or(other.log_format),
         }
     }
 
     /// Returns the list of peers, if there is one. It is checked before a data folder is created.
     pub(super) fn peer_list(&self) -> Result<Option<PeerList>, Failure> {
-        let Some(mut list) = self.peers.clone() else {
+        let mut nodes = self.peers.concat();
+        if nodes.is_empty() {
             if self.form_cluster || self.replace_lost {
                 return Err(not_understood(
                     "which nodes? --form-cluster and --replace-lost need --peers ID=HOST:PORT,...",
                 ));
             }
             return Ok(None);
-        };
+        }
+        nodes.sort();
+        nodes.dedup();
+        each_once(nodes.iter().map(|(node, _)| node.0))
+            .map_err(|error| not_understood(format!("--peers: {error}")))?;
+        let mut list = PeerList::new(nodes);
         if let Some(id) = self.id {
             let checked = list.check(NodeId(id));
             checked.map_err(|error| not_understood(format!("--peers: {error}")))?;
