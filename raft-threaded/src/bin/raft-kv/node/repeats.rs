@@ -22,9 +22,12 @@ pub(super) type Peer = (NodeId, String);
 pub(super) fn check(words: impl IntoIterator<Item = OsString>) -> Result<(), Failure> {
     // `Arguments` has only the last value of each flag, so parse again and keep all.
     let command = Arguments::augment_args(clap::Command::new("serve"));
-    let command = command.mut_args(|flag| match flag.get_action() {
-        ArgAction::Set => flag.action(ArgAction::Append),
-        _ => flag,
+    let command = command.mut_args(|flag| {
+        if flag.get_action().takes_values() {
+            flag.action(ArgAction::Append)
+        } else {
+            flag
+        }
     });
     let matches = command.try_get_matches_from(words)?;
     for id in matches.ids().map(clap::Id::as_str) {
