@@ -319,6 +319,7 @@ fn commands_before_authentication_are_refused() {
     let mut port = TestPort::with_access(Access {
         password: Some(Password::from_secret("sesame").unwrap()),
         open_orders: true,
+        ..Access::default()
     });
     let long = "x".repeat(20_000);
     let commands = format!(
