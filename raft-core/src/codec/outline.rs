@@ -1,11 +1,10 @@
-//! Commands without their content: the size and a short checksum.
+//! Commands without their content: only the size.
 //!
-//! Recordings of a node contain these. A command is read back as a stand-in of the same size, which is all that
-//! consensus depends on. The checksum is too short to reveal a command, and long enough to notice that two nodes have
-//! different commands in one entry.
+//! Recordings of a node contain these. A command is read back as a stand-in of the same size, which
+//! is all that consensus depends on. Busy nodes write one for each command, so most take two bytes.
 //!
-//! Busy nodes write one for each command, so most take four bytes. The checksum covers only the beginning and the end,
-//! where commands differ, so that large ones take no more time.
+//! Invariant: nothing depends on the content. Even a short checksum would reveal a short value to
+//! anybody who tries all candidates.
 
 use alloc::sync::Arc;
 use alloc::vec;
@@ -20,80 +19,19 @@ use crate::types::EntryId;
 
 use super::{DecodeError, encode_number, encode_value, take_value};
 
-/// The number of checksums.
-const CHECKS: usize = 1 << 16;
 /// The largest stand-in that takes no memory of its own.
 const SHARED_BYTES_MAX: usize = 64 << 10;
 /// The size of the smallest command that every node refuses, whatever its `Options::command_bytes_max`. It stands for all
 /// larger ones.
 const REFUSED_BYTES: u32 = (256 << 20) + 1;
 
-/// Every checksum in order, followed by zeros. A stand-in is a slice that begins with its checksum.
-static STAND_INS: [u8; 2 * CHECKS + SHARED_BYTES_MAX] = {
-    let mut bytes = [0; 2 * CHECKS + SHARED_BYTES_MAX];
-    let mut check: u16 = 0;
-    loop {
-        let [low, high] = check.to_le_bytes();
-        bytes[2 * check as usize] = low;
-        bytes[2 * check as usize + 1] = high;
-        if check == u16::MAX {
-            break bytes;
-        }
-        check += 1;
-    }
-};
-
-/// Odd numbers without a pattern.
-const FACTORS: [u64; 2] = [0xf135_7aea_2e62_a9c5, 0x9e37_79b9_7f4a_7c15];
-
-/// The number of bytes at the beginning of a command that its checksum covers.
-const FIRST: usize = 48;
-/// The number of bytes at the end of a command that its checksum covers.
-const LAST: usize = 16;
-
-/// Returns the checksum of a command. It is not meant for hostile input.
-#[inline]
-fn check(command: &[u8]) -> u16 {
-    let sum = if let (Some(first), Some(last)) =
-        (command.first_chunk::<FIRST>(), command.last_chunk::<LAST>())
-    {
-        sum(first, last)
-    } else {
-        sum_of_small(command)
-    };
-    (sum.wrapping_mul(FACTORS[0]) >> 48) as u16
-}
-
-#[inline]
-fn sum(first: &[u8; FIRST], last: &[u8; LAST]) -> u64 {
-    let (blocks, _) = first.as_chunks();
-    mix(blocks.iter().fold(0, mix), last)
-}
-
-/// Returns the sum of a command of less than `FIRST` bytes, as if zeros followed.
-#[inline(never)]
-fn sum_of_small(command: &[u8]) -> u64 {
-    let mut first = [0; FIRST];
-    first[..command.len()].copy_from_slice(command);
-    sum(&first, &[0; LAST])
-}
-
-/// Adds a block to a sum. The product does not depend on the sum, so that the processor works on several blocks at once.
-#[inline]
-#[expect(clippy::cast_possible_truncation, reason = "both halves are used")]
-fn mix(sum: u64, block: &[u8; 16]) -> u64 {
-    let block = u128::from_le_bytes(*block);
-    let low = block as u64 ^ FACTORS[0];
-    let high = (block >> 64) as u64 ^ FACTORS[1];
-    let product = u128::from(low) * u128::from(high);
-    sum.rotate_left(23) ^ product as u64 ^ (product >> 64) as u64
-}
+/// The content of the stand-ins that take no memory of their own.
+static ZEROS: [u8; SHARED_BYTES_MAX] = [0; SHARED_BYTES_MAX];
 
 /// A command of any size without its content.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 struct Outline {
     bytes: u32,
-    check: [u8; 2],
 }
 
 impl Outline {
@@ -101,20 +39,16 @@ impl Outline {
         let bytes = u32::try_from(command.len()).unwrap_or(REFUSED_BYTES);
         Self {
             bytes: bytes.min(REFUSED_BYTES),
-            check: check(command).to_le_bytes(),
         }
     }
 
-    /// Returns a command of the same size that begins with the checksum.
+    /// Returns a command of the same size that consists of zeros.
     fn stand_in(self) -> Bytes {
         let bytes = self.bytes as usize;
         if bytes <= SHARED_BYTES_MAX {
-            let start = 2 * usize::from(u16::from_le_bytes(self.check));
-            return Bytes::from_static(&STAND_INS[start..start + bytes]);
+            return Bytes::from_static(&ZEROS[..bytes]);
         }
-        let mut large = vec![0; bytes];
-        large[..2].copy_from_slice(&self.check);
-        large.into()
+        vec![0; bytes].into()
     }
 }
 
@@ -141,8 +75,8 @@ pub(crate) mod command {
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Command(#[serde(with = "command")] pub(crate) Bytes);
 
-/// The size and the checksum of a command of less than 64 KiB.
-pub(crate) type Short = [u8; 4];
+/// The size of a command of less than 64 KiB.
+pub(crate) type Short = [u8; 2];
 
 /// In place of a size: what follows has another form.
 const LONG: u16 = u16::MAX;
@@ -151,8 +85,7 @@ const LONG: u16 = u16::MAX;
 #[inline]
 pub(crate) fn short(command: &[u8]) -> Option<Short> {
     let bytes = u16::try_from(command.len()).ok();
-    let bytes = bytes.filter(|bytes| *bytes != LONG)?;
-    Some((u32::from(check(command)) << 16 | u32::from(bytes)).to_le_bytes())
+    bytes.filter(|bytes| *bytes != LONG).map(u16::to_le_bytes)
 }
 
 /// Takes a command in short form; returns `None` if another form follows.
@@ -163,7 +96,6 @@ pub(crate) fn take_short(rest: &mut &[u8]) -> Result<Option<Bytes>, DecodeError>
     }
     let outline = Outline {
         bytes: bytes.into(),
-        check: take_value(rest)?,
     };
     Ok(Some(outline.stand_in()))
 }
@@ -318,41 +250,5 @@ pub(crate) mod entries {
         T: From<Vec<Entry>>,
     {
         unpack(from, |rest| take_entries(EntryId::ZERO, rest)).map(T::from)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Nodes with other builds record the same entries, and `raft-sim incident` compares them.
-    #[test]
-    fn the_checksum_is_that_of_the_ends_with_zeros_between_them() {
-        let content: Vec<u8> = (0..200).map(|place| place ^ 0x5a).collect();
-        for length in 0..content.len() {
-            let command = &content[..length];
-            let mut sample = [0; FIRST + LAST];
-            let first = length.min(FIRST);
-            sample[..first].copy_from_slice(&command[..first]);
-            if length >= FIRST {
-                sample[FIRST..].copy_from_slice(&command[length - LAST..]);
-            }
-            let sum = sample.as_chunks().0.iter().fold(0, mix);
-            let [.., low, high] = sum.wrapping_mul(FACTORS[0]).to_le_bytes();
-            let [a, b] = u16::try_from(length).unwrap().to_le_bytes();
-            assert_eq!(short(command), Some([a, b, low, high]), "{length} bytes");
-        }
-    }
-
-    #[test]
-    fn the_checksum_depends_on_the_beginning_and_the_end() {
-        for length in [1, 15, 16, 47, 48, 49, 64, 100, 1_000] {
-            let command = vec![7; length];
-            for place in (0..length).filter(|place| *place < FIRST || *place >= length - LAST) {
-                let mut other = command.clone();
-                other[place] ^= 1;
-                assert_ne!(check(&command), check(&other), "byte {place} of {length}");
-            }
-        }
     }
 }

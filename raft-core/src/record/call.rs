@@ -21,8 +21,8 @@ use crate::types::{
     Boot, EntryId, Identity, Index, Member, PersistId, RequestId, StorageId, Term, Time,
 };
 
-use super::commands::{COMMANDS, take_commands};
-use super::form::{Near, Read, Written, put_body, take_body};
+use super::commands::{COMMANDS, mark_proposal, take_commands};
+use super::form::{Near, Read, Written, put_body, put_fields, take_body};
 
 /// A call that changed a node. Commands that were recorded without their content are stand-ins of the same size.
 #[derive(Clone, Debug)]
@@ -203,9 +203,9 @@ impl Context {
             put_body(&envelope.body, &mut self.index, out);
         } else if let Input::Propose { request, command } = input
             && let Ok(step) = u8::try_from(request.0.wrapping_sub(self.request.0))
-            && let Some([a, b, c, d]) = outline::short(command)
+            && let Some([low, high]) = outline::short(command)
         {
-            out.extend_from_slice(&[PROPOSE, step, a, b, c, d]);
+            out.extend_from_slice(&[PROPOSE, step, low, high]);
             self.request = *request;
         } else if let Input::Persisted { store, boot, id } = input
             && (*store, *boot) == self.disk
@@ -236,7 +236,7 @@ impl Context {
     pub(super) fn put_admit(&mut self, envelope: &Envelope, out: &mut Vec<u8>) {
         out.push(ADMIT);
         self.put_envelope(envelope, out);
-        encode_value(&envelope.body, out);
+        put_fields(&envelope.body, out);
     }
 
     /// Appends a message without its content.
@@ -305,6 +305,8 @@ impl Context {
         if let Some((&COMMANDS, after)) = rest.split_first() {
             *rest = after;
             take_commands(&mut call, rest)?;
+        } else {
+            mark_proposal(&mut call);
         }
         Ok((call, digest))
     }

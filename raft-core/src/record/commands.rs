@@ -1,6 +1,7 @@
 //! The content of commands, which a recording has only on request. It follows the call with their stand-ins.
 
 use alloc::sync::Arc;
+use alloc::vec;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
@@ -45,6 +46,20 @@ pub(super) fn take_commands(call: &mut Call, rest: &mut &[u8]) -> Result<(), Dec
             needed,
             found: rest.len() as u64,
         }),
+    }
+}
+
+/// Begins the stand-in of a proposal with the number of its request, so that tools can follow it
+/// through a replay.
+pub(super) fn mark_proposal(call: &mut Call) {
+    if let Call::Handle(event) = call
+        && let Input::Propose { request, command } = &mut event.input
+    {
+        let mut marked = vec![0; command.len()];
+        for (byte, mark) in marked.iter_mut().zip(request.0.to_le_bytes()) {
+            *byte = mark;
+        }
+        *command = marked.into();
     }
 }
 

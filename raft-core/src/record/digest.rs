@@ -10,6 +10,8 @@ use crate::message::Body;
 use crate::node::Node;
 use crate::types::EntryId;
 
+use super::form::without_state_hash;
+
 /// A multiplicative hash that skips the content of byte strings. It is not meant for hostile input.
 #[derive(Default)]
 struct Digest(u64);
@@ -91,6 +93,8 @@ fn add_action(action: &Action, digest: &mut Digest) {
         } = &envelope.body
         {
             (previous, commit, ends(entries)).hash(digest);
+        } else if let Some(body) = without_state_hash(&envelope.body) {
+            body.hash(digest);
         } else {
             envelope.body.hash(digest);
         }

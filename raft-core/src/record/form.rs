@@ -66,7 +66,8 @@ pub(super) fn put_body(body: &Body, near: &mut Near, out: &mut Vec<u8>) {
     } else if let Body::ForwardProposalsReply { outcomes } = body {
         put_outcomes(outcomes, out);
     } else {
-        encode_value(&(OTHER, body), out);
+        out.push(OTHER);
+        put_fields(body, out);
         if let Body::ForwardProposals { commands } = body {
             outline::put_commands(commands, out);
         } else if let Some(bytes) = body.carried() {
@@ -76,6 +77,37 @@ pub(super) fn put_body(body: &Body, near: &mut Near, out: &mut Vec<u8>) {
             encode_value(&outline::Command(bytes.clone()), out);
         }
     }
+}
+
+/// Appends a message without its commands or data.
+pub(super) fn put_fields(body: &Body, out: &mut Vec<u8>) {
+    encode_value(without_state_hash(body).as_ref().unwrap_or(body), out);
+}
+
+/// Returns a message without its hash of a state, if it has one. The hash reveals a short value to
+/// anybody who knows the rest of the state, and the node only passes it on.
+pub(super) const fn without_state_hash(body: &Body) -> Option<Body> {
+    if let Body::StateHash {
+        index, encoding, ..
+    } = *body
+    {
+        return Some(Body::StateHash {
+            index,
+            encoding,
+            hash: 0,
+        });
+    }
+    // The hash of an initial state is the offset in a request for a snapshot that no node has.
+    if let Body::FetchSnapshot { id, at_least, .. } = *body
+        && at_least.0 == u64::MAX
+    {
+        return Some(Body::FetchSnapshot {
+            id,
+            at_least,
+            offset: 0,
+        });
+    }
+    None
 }
 
 /// Appends the same as `encode_value` does for `OTHER` and the message with these outcomes, in fewer instructions.

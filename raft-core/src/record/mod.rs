@@ -27,10 +27,10 @@
 //! # What a recording contains
 //!
 //! - the options, the identity and the state of the node: terms, indexes, times, and the addresses of members;
-//! - all messages and other inputs;
-//! - of commands and snapshots, only the size and a checksum of 16 bits; after [`RecordedNode::record_commands`], also the
-//!   commands that the node receives. The [`Action::Apply`] of a replay then has them, for [`command_of`](crate::replica::command_of) and the state machine of
-//!   a test.
+//! - all messages and other inputs, without the hashes of states;
+//! - of commands and snapshots, only the size; after [`RecordedNode::record_commands`], also the
+//!   commands that the node receives. The [`Action::Apply`] of a replay then has them, for
+//!   [`command_of`](crate::replica::command_of) and the state machine of a test.
 //!
 //! # The history
 //!

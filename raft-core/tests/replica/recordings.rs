@@ -2,10 +2,15 @@
 
 use raft_core::codec::DecodeError;
 use raft_core::record::{Occasion, RecordedNode, Recording, RecordingError};
+use raft_core::replica::Serde;
 use raft_core::{
-    Bytes, ClusterId, Configuration, Event, GroupId, Identity, Input, Member, Node, NodeId,
-    Options, RequestId, Restored, StorageId, Time,
+    Body, Bytes, ClusterId, Configuration, Event, GroupId, Identity, Input, Member, Node, NodeId,
+    Options, RequestId, Restored, Session, Span, StorageId, Time,
 };
+
+use super::comparisons;
+use super::journal::Journal;
+use super::subject::{LEADS, Subject, append, command, id, sent};
 
 /// The memory of a recording.
 const MEMORY_BYTES: usize = 64 << 10;
@@ -122,4 +127,61 @@ fn a_node_whose_state_takes_more_than_an_eighth_of_the_memory_is_not_recorded() 
 
     node.record(2 * MEMORY_BYTES);
     assert!(pieces_of(&node).is_some());
+}
+
+/// Checks that a run gives the same recording with each secret, and that this recording replays.
+fn check_hides(run: impl Fn(u64) -> Subject<Journal>) {
+    let [first, second] = [4_711, 4_712].map(|secret| {
+        let occasion = Occasion::new("a test", Time(0), 0);
+        run(secret).replica.recording(&occasion).unwrap()
+    });
+    assert_eq!(first, second);
+    assert!(read(&first).unwrap().replay().all(|step| step.is_same));
+}
+
+/// Regression: the checksum of a command singled out a secret of four digits.
+#[test]
+fn a_recording_does_not_depend_on_the_content_of_commands() {
+    check_hides(|secret| {
+        let mut subject = Subject::leader(Options::default(), Journal::default());
+        // The first command is in the checkpoint of the second recording.
+        for request in [1, 2].map(RequestId) {
+            subject.replica.record(MEMORY_BYTES);
+            subject.act(|replica, at| replica.propose(at, request, &Serde(secret)));
+        }
+        subject
+    });
+}
+
+#[test]
+fn a_recording_does_not_depend_on_the_hashes_of_states() {
+    check_hides(|secret| {
+        let mut subject = comparisons::follower();
+        subject.replica.record(MEMORY_BYTES);
+        let mut entry = command(secret);
+        let previous = subject.replica.status().last;
+        entry.id = id(1, previous.index.0 + 1);
+        let index = entry.id.index;
+        subject.receive(2, LEADS, append(previous, index.0, vec![entry]));
+        subject.receive(2, Session::default(), Body::CompareStates { index });
+        let own = subject.replica.take_frozen().unwrap().hash();
+        let (.., body) = sent(&subject.act(|replica, at| replica.hashed(at, own))).remove(0);
+        assert!(matches!(body, Body::StateHash { .. }), "{body:?}");
+        subject.receive(3, Session::default(), body);
+        subject
+    });
+}
+
+#[test]
+fn a_recording_does_not_depend_on_the_hashes_of_initial_states() {
+    check_hides(|secret| {
+        let mut subject = Subject::follower(Options::default(), Journal(vec![secret]));
+        subject.replica.record(MEMORY_BYTES);
+        // The replica asks for the leader's initial state before it answers.
+        let mut messages = sent(&subject.follow_for(Span::from_millis(1_000)));
+        messages.retain(|(.., body)| matches!(body, Body::FetchSnapshot { .. }));
+        let (_, session, question) = messages.remove(0);
+        subject.receive(3, session, question);
+        subject
+    });
 }

@@ -59,7 +59,7 @@ impl Node {
         self.now
     }
 
-    /// Appends the state to `out`, with sizes and checksums instead of commands.
+    /// Appends the state to `out`, with sizes instead of commands.
     pub(crate) fn save(&self, out: &mut Vec<u8>) {
         assert!(self.is_drained(), "a node is saved after it was drained");
         encode_value(&ToSave(self), out);

@@ -278,6 +278,10 @@ pub(super) fn key_of(envelope: &Envelope) -> u64 {
         (envelope.from, envelope.boot, envelope.to).hash(&mut key);
         (envelope.term, envelope.session, previous, commit).hash(&mut key);
         entries.last().map(|entry| entry.id).hash(&mut key);
+    } else if let Body::ForwardProposals { commands } = &envelope.body {
+        // Only the sender's stand-ins have the numbers of their requests.
+        (envelope.from, envelope.boot, envelope.to).hash(&mut key);
+        (envelope.term, envelope.session, commands.len()).hash(&mut key);
     } else {
         envelope.hash(&mut key);
     }

@@ -128,7 +128,7 @@ fn events(
     let mut last_write = PersistId(0);
     // The place in the lane of the latest timer since the last drain.
     let mut timer = None;
-    // Recorded commands do not contain the number of their request.
+    // The number in the schedule of each proposed command.
     let mut ops = BTreeMap::new();
     for replayed in replay {
         if let Call::Handle(event) = &replayed.call {
