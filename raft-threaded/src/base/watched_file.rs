@@ -5,6 +5,7 @@
 use std::fmt::Display;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 
@@ -39,6 +40,7 @@ pub(crate) trait Source {
 pub(crate) struct Reloaded<S: Source> {
     source: S,
     value: Mutex<S::Value>,
+    changes: AtomicU64,
     /// The state of the files that the value is from. It is locked while they are read, which lasts
     /// until the next writer if one is a named pipe.
     stamps: Mutex<Stamps>,
@@ -76,6 +78,7 @@ where
         let reloaded = Arc::new(Self {
             _in_use: in_use,
             value: Mutex::new(source.read()?),
+            changes: AtomicU64::new(0),
             stamps: Mutex::new(stamps),
             unused: Mutex::new(None),
             source,
@@ -102,6 +105,12 @@ impl<S: Source> Reloaded<S> {
         lock(&self.value).clone()
     }
 
+    /// Returns how often the value was replaced.
+    #[cfg(feature = "raft-kv")]
+    pub(crate) fn changes(&self) -> u64 {
+        self.changes.load(Ordering::SeqCst)
+    }
+
     /// Returns why changed files are not used, if there are any.
     pub(crate) fn unused(&self) -> Option<Unused<S::Value>> {
         lock(&self.unused).clone()
@@ -124,6 +133,7 @@ impl<S: Source> Reloaded<S> {
             Ok(value) => {
                 info!("loaded new {}", S::NAME);
                 *lock(&self.value) = value;
+                self.changes.fetch_add(1, Ordering::SeqCst);
                 *seen = stamps;
                 *lock(&self.unused) = None;
             }

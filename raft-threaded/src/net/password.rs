@@ -91,6 +91,15 @@ impl Password {
         self.0.all().len()
     }
 
+    /// Returns how often the valid passwords were replaced.
+    #[cfg(feature = "raft-kv")]
+    pub(crate) fn changes(&self) -> u64 {
+        match &self.0 {
+            Passwords::Given(_) => 0,
+            Passwords::File(file) => file.changes(),
+        }
+    }
+
     /// Returns why the changed file is not used, if there is one.
     pub(crate) fn unused(&self) -> Option<String> {
         match &self.0 {

@@ -340,6 +340,11 @@ fn verbs_send_the_password_from_rediscli_auth() {
         )
     };
     assert_eq!(status(Some("sesame")), (true, String::new()));
+    for empty in ["", " ", "\r\n"] {
+        let (success, said) = status(Some(empty));
+        let is_named = said.contains("REDISCLI_AUTH is empty");
+        assert!(!success && is_named, "{said}");
+    }
     for wrong in [None, Some("open")] {
         let (success, said) = status(wrong);
         assert!(!success && said.contains("REDISCLI_AUTH"), "{said}");
@@ -423,4 +428,49 @@ fn a_password_can_be_rotated_without_a_restart() {
         accepts("old").filter(|is| !is)
     });
     assert_eq!(accepts("new"), Some(true));
+}
+
+/// Regression: connections that had logged in with a leaked password kept all rights for ever.
+#[test]
+fn a_removed_password_ends_its_connections() {
+    let mut cluster = Cluster::new(1);
+    let file = cluster.folder.path().join("password");
+    std::fs::write(&file, "new\nleaked\n").unwrap();
+    let node = &mut cluster.nodes[0];
+    node.flags = vec![format!("--require-pass-file={}", file.display())];
+    node.start();
+    let port = node.client;
+    let connect = |commands: &[&str]| {
+        let mut client = eventually("the node to listen", || Client::connect(port).ok());
+        for command in commands {
+            let words: Vec<_> = command.split(' ').collect();
+            let reply = client.call(&words).unwrap();
+            assert!(!matches!(reply, Value::Error(_)), "{command}: {reply:?}");
+        }
+        client
+    };
+    let mut blocked = connect(&["AUTH leaked"]);
+    blocked.send(b"WAIT 5 0\r\n").unwrap();
+    let ended = [
+        blocked,
+        connect(&["AUTH leaked"]),
+        connect(&["AUTH new", "AUTH default leaked"]),
+        connect(&["HELLO 2 AUTH default leaked"]),
+        connect(&["AUTH leaked", "MULTI", "SET a 1"]),
+        connect(&["AUTH leaked", "RAFT.STATUS"]),
+    ];
+    let kept = [
+        connect(&["AUTH new"]),
+        connect(&["AUTH leaked", "HELLO 2 AUTH default new"]),
+        connect(&["AUTH leaked", "RESET"]),
+    ];
+
+    std::fs::write(&file, "new\n").unwrap();
+    for mut client in ended {
+        let error = client.receive().unwrap_err();
+        assert_eq!(error.kind(), std::io::ErrorKind::UnexpectedEof);
+    }
+    for mut client in kept {
+        assert_eq!(client.call(&["AUTH", "new"]).unwrap(), Value::ok());
+    }
 }

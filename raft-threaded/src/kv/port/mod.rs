@@ -14,6 +14,7 @@ mod options;
 mod programs;
 mod quota;
 mod reserve;
+mod revocation;
 mod timekeeper;
 mod turn_budget;
 
@@ -44,6 +45,7 @@ pub use self::options::ClientLimits;
 use self::programs::{Programs, View};
 use self::quota::Quota;
 use self::reserve::{Place, SILENT_GRACE};
+use self::revocation::PasswordCheck;
 use self::timekeeper::Timekeeper;
 use self::turn_budget::{TIME_MAX, TurnBudget};
 use crate::base::clock::{self, span};
@@ -97,6 +99,7 @@ pub(super) struct RespFront {
     listener: Listener,
     security: Security,
     access: Access,
+    password_check: PasswordCheck,
     clients_max: usize,
     /// Clients may be waiting to be accepted: the last attempt ended early, or clients were held back after the start.
     accept_again: bool,
@@ -171,6 +174,7 @@ impl RespFront {
             listener,
             security: Security::default(),
             access,
+            password_check: PasswordCheck::default(),
             clients_max,
             accept_again: false,
             accept_failed: false,
@@ -285,21 +289,6 @@ impl RespFront {
         let connections = self.connections.values_mut();
         let watched = connections.flat_map(|connection| connection.transaction.watched_mut());
         store.renew(watched.take(keys_max));
-    }
-
-    /// Closes the connections if the node has left its cluster by `solo`, so that no client changes
-    /// its cluster unnoticed. Those that wait for an order stay, because one has asked for it.
-    fn note_cluster(&mut self, cluster: ClusterId) {
-        let former = core::mem::replace(&mut self.cluster, cluster);
-        if former == cluster || former == ClusterId::NONE {
-            return;
-        }
-        for (token, connection) in &mut self.connections {
-            if !connection.is_waiting_for(Waiting::Admin) {
-                connection.kill(false);
-                self.due.note(*token, connection);
-            }
-        }
     }
 
     /// Finds out what connections with new replies can do next.
@@ -489,6 +478,7 @@ impl Front<KvStore> for RespFront {
             self.leader_wait_until = None;
             self.accept_again = true;
         }
+        self.check_passwords();
         self.look_at_replied();
         self.serve_ready(ids, status, requests);
         if let Some(store) = store {
@@ -650,6 +640,7 @@ impl Front<KvStore> for RespFront {
         let deadlines = [
             self.leader_wait_until,
             self.reserve.first().map(|_| self.due.now + SILENT_GRACE),
+            self.next_password_check(),
             self.waits.next_deadline(),
             self.programs.next_deadline(),
             self.quota.next_deadline(),

@@ -98,9 +98,14 @@ pub(super) fn ask(
 
 /// Sends `AUTH` with `call`, if there is a password.
 fn authenticate(call: impl FnOnce(&[&[u8]]) -> Result<Reply, ReplyError>) -> Result<(), CallError> {
-    let Some(password) = variable(PASSWORD) else {
+    if std::env::var_os(PASSWORD).is_none() {
         return Ok(());
-    };
+    }
+    let password = variable(PASSWORD).unwrap_or_default();
+    if password.as_bytes().trim_ascii().is_empty() {
+        let why = format!("{PASSWORD} is empty: set it to the password, or unset it");
+        return Err(CallError::Refused(why));
+    }
     match answer(call(&[b"AUTH", password.as_bytes()])) {
         // A server without a password refuses AUTH; that is no reason to fail.
         Err(CallError::Refused(error)) if error.starts_with("ERR AUTH") => Ok(()),

@@ -86,14 +86,15 @@ fn auth(
     connection: &mut Connection,
     access: &Access,
 ) -> Result<Reply, String> {
-    let permission = connection.permission();
-    let shown = match arguments {
-        [password] => access.authenticate(None, password, permission),
-        [name, password] => access.authenticate(Some(name), password, permission),
-        _ => Err(table::syntax()),
+    let (name, password) = match arguments {
+        [password] => (None, password),
+        [name, password] => (Some(&name[..]), password),
+        _ => return Err(table::syntax()),
     };
+    let shown = access.authenticate(name, password, connection.permission());
     let permission = shown.inspect_err(|error| connection.complaint = wrong_password(error))?;
     connection.set_permission(permission);
+    connection.keep_password(password, access);
     Ok(Reply::OK)
 }
 
@@ -119,6 +120,7 @@ fn hello(
         Some(_) => return Err("NOPROTO unsupported protocol version".to_string()),
     };
     let mut permission = connection.permission();
+    let mut new_password = None;
     let mut new_name = None;
     while let Some(option) = rest.next() {
         match rest.next() {
@@ -127,6 +129,7 @@ fn hello(
                 let shown = node.access.authenticate(Some(name), password, permission);
                 permission =
                     shown.inspect_err(|error| connection.complaint = wrong_password(error))?;
+                new_password = Some(password);
             }
             Some(name) if is(option, "SETNAME") => new_name = Some(name),
             _ => return Err("ERR syntax error in HELLO".to_string()),
@@ -139,6 +142,9 @@ fn hello(
         set_name(name, connection, node)?;
     }
     connection.set_permission(permission);
+    if let Some(password) = new_password {
+        connection.keep_password(password, node.access);
+    }
     connection.protocol = protocol;
     let version = if protocol == Protocol::Resp3 { 3 } else { 2 };
     let fields = [

@@ -89,6 +89,8 @@ pub(crate) struct Connection {
     /// When the client connected.
     pub(crate) since: Time,
     permission: Permission,
+    /// The password with which the client has logged in.
+    pub(super) password: Option<Bytes>,
     pub(super) place: Place,
     /// Whether permission and place allow every command.
     is_unrestricted: bool,
@@ -174,6 +176,7 @@ impl Connection {
             last_overhead: 0,
             since: now,
             permission,
+            password: None,
             place: Place::Regular,
             is_unrestricted: permission == Permission::Trusted,
             reads: Reads::default(),
@@ -221,6 +224,14 @@ impl Connection {
         self.parser.set_limits(permission.limits());
     }
 
+    /// Keeps a password that was accepted, to check it again later.
+    pub(crate) fn keep_password(&mut self, shown: &[u8], access: &Access) {
+        // A port without a password accepts any, of any length.
+        if access.password.is_some() {
+            self.password = Some(Bytes::copy_from_slice(shown));
+        }
+    }
+
     /// Moves the connection to a reserved place.
     pub(super) const fn reserve(&mut self, place: Place) {
         self.place = place;
@@ -248,6 +259,7 @@ impl Connection {
     /// Forgets what the client has set, as if it had just connected.
     pub(crate) fn reset(&mut self, access: &Access) {
         self.set_permission(access.initial_permission(is_local(self.from, self.stream.socket())));
+        self.password = None;
         self.protocol = Protocol::Resp2;
         self.name = Bytes::new();
         self.reads = Reads::default();
