@@ -510,6 +510,15 @@ impl ClientError {
         Self::Address { address, error }
     }
 
+    /// Returns the text for probes and the history, which show no user data. The words of a state
+    /// machine may contain some.
+    pub(crate) fn redacted(&self) -> String {
+        if let Self::Panicked(_) | Self::Image(_) = self {
+            return "the state machine failed; the log of the node has the cause".to_string();
+        }
+        self.to_string()
+    }
+
     /// Returns whether the request may be sent again. [`Client::session`](crate::Client::session) does so where it helps.
     #[must_use]
     pub const fn retry(&self) -> Retry {

@@ -524,6 +524,31 @@ fn a_corrected_program_recovers_from_a_command_that_stopped_every_node() {
         .for_each(|server| assert_eq!(count(server), 11));
 }
 
+/// Regression: the history, which operators share, had the text of a panic in a snapshot.
+#[test]
+fn the_history_has_no_words_of_the_state_machine() {
+    let folder = tempfile::tempdir().unwrap();
+    let member = InitialMember {
+        node: NodeId(1),
+        data: folder.path().join("node"),
+        address: format!("127.0.0.1:{}", free_port()),
+    };
+    init(std::slice::from_ref(&member)).unwrap();
+    let number = new_trap();
+    let options = ServerOptions::new(&member.data, member.address.parse().unwrap());
+    let server = Server::start(options, Machine::new(number)).unwrap();
+    assert_eq!(count(&server), 0);
+    trap(number).set(Some(("StateMachine::image", Fault::Panic)));
+    let error = server.client().snapshot().unwrap_err().to_string();
+    assert!(error.contains("broken"), "{error}");
+
+    let file = folder.path().join("recording");
+    server.record(&file).unwrap();
+    let text = String::from_utf8_lossy(&std::fs::read(file).unwrap()).into_owned();
+    assert!(text.contains("take a snapshot: the state machine failed"));
+    assert!(!text.contains("broken"));
+}
+
 /// In a network, the replica calls the state machine itself, in the middle of its other work.
 #[test]
 fn a_network_contains_failures_too() {

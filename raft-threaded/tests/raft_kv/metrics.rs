@@ -9,7 +9,7 @@ use std::thread;
 use crate::support::{
     Client, Cluster, Counter, Node, Value, asked, done, eventually, free_port, get, metrics_as, set,
 };
-use raft_core::replica::HealthIssue;
+use raft_core::replica::{HealthIssue, MachineFailure};
 use raft_core::{Index, NodeId};
 use raft_threaded::{
     ClientError, Network, NetworkOptions, ReceivingStatus, ServerStatus, serve_metrics,
@@ -208,6 +208,32 @@ fn a_read_only_node_is_ready_while_all_writes_fail() {
         refused.starts_with("the disk is full; a read failed") && refused.contains("node 2 has"),
         "{refused}"
     );
+}
+
+/// Regression: anybody could read the words of a state machine, which may quote its data.
+#[test]
+fn probes_and_metrics_show_no_error_of_the_state_machine() {
+    const DATA: &str = "4111-1111";
+    let panic = MachineFailure::catch("StateMachine::query", || panic!("card {DATA}"));
+    let error = ClientError::Panicked(panic.unwrap_err());
+    for (troubles, reason) in [
+        (&[][..], "a read failed: the state machine failed"),
+        (&[HealthIssue::SnapshotsFail], "a read failed"),
+        (&[HealthIssue::RestoreFails], "cannot restore its snapshot"),
+    ] {
+        let mut status = with(&healthy(), troubles);
+        status.snapshot_failure = Some(format!("cannot store card {DATA}"));
+        let ask = move || Some(status.clone());
+        let error = error.clone();
+        let read = move || Err(error.clone());
+        let listening = serve_metrics_with_reads(([127, 0, 0, 1], 0).into(), ask, read);
+        let port = listening.unwrap().port();
+        eventually(reason, || {
+            let texts = ["/ready", "/health", "/metrics"].map(|path| get(port, path).unwrap().1);
+            assert!(!texts.concat().contains(DATA), "{texts:?}");
+            texts[0].contains(reason).then_some(())
+        });
+    }
 }
 
 /// Regression: `/ready` returned 200 on a node that knew a leader, although every read failed after five seconds.

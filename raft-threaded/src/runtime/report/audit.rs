@@ -210,10 +210,9 @@ impl Audit {
             Retry::IfIdempotent => "unknown outcome",
             Retry::Safe | Retry::Never => "failed",
         };
-        let error = error.to_string();
-        let Ordered { by, what, .. } = self.failed(request, &error, now)?;
+        let Ordered { by, what, .. } = self.failed(request, &error.to_string(), now)?;
         info!(by, %error, "{outcome}: {what}");
-        Some(format!("{outcome}: {what}: {error}"))
+        Some(format!("{outcome}: {what}: {}", error.redacted()))
     }
 
     pub(super) fn is_order(&self, request: RequestId) -> bool {

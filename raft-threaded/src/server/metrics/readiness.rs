@@ -110,6 +110,10 @@ fn explain(trouble: &HealthIssue, status: &ServerStatus) -> String {
                 status.applied_index, status.commit_index
             )
         }),
+        // The cause may be in the words of the state machine, and contain user data.
+        HealthIssue::RestoreFails(_) => {
+            "it cannot restore its snapshot, and tries again; its status has the cause".to_string()
+        }
         HealthIssue::RefusesClients => REFUSES_CLIENTS.to_string(),
         HealthIssue::LessRoom(why) => format!(
             "the node has less room than the others, so give no other node its limits: its data has {} bytes, and its limit is {}; {why}",
@@ -119,7 +123,6 @@ fn explain(trouble: &HealthIssue, status: &ServerStatus) -> String {
         HealthIssue::Twin(_)
         | HealthIssue::OtherCluster(_)
         | HealthIssue::MissingEntry(_)
-        | HealthIssue::RestoreFails(_)
         | HealthIssue::MachineHangs
         | HealthIssue::Isolated(_)
         | HealthIssue::CertificateRefused(_)
@@ -239,7 +242,9 @@ impl Reads {
                 (Err(_), true) => return Poll::Pending,
                 (Err(_), false) => return Poll::Ready(Some(late())),
                 (Ok(outcome), true) => {
-                    let failure = outcome.err().map(|error| format!("a read failed: {error}"));
+                    let failure = outcome
+                        .err()
+                        .map(|error| format!("a read failed: {}", error.redacted()));
                     self.latest = Latest::Ended(begun, failure);
                     // The status of this round may be from before the entries that the read awaited.
                     return Poll::Pending;
