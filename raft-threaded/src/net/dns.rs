@@ -1,11 +1,11 @@
 //! Name lookup on threads of its own, and connections to names that have several addresses.
 //!
 //! Invariant: a silent name server delays no one for longer than they allow, nor disconnects names that were looked up
-//! before.
+//! before. Once the name server says that a name has no address, its former ones are forgotten.
 
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind};
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::net::SocketAddr;
 use std::sync::{Arc, LazyLock, Mutex};
 use std::time::Duration;
 
@@ -16,19 +16,20 @@ use crate::base::channel::{Receiver, Sender, unbounded};
 use crate::base::clock::{self, span};
 use crate::base::mutex::lock;
 use crate::base::threads::spawn;
+use crate::net::resolver::{LookupError, resolve};
 
 /// The addresses of a name, or the reason why there are none.
-pub(crate) type Found = Result<Vec<SocketAddr>, String>;
+pub(crate) type Found = Result<Vec<SocketAddr>, LookupError>;
 
 /// Looks a name up, and may block.
-type LookUp = dyn Fn(&str) -> io::Result<Vec<SocketAddr>> + Send + Sync;
+type LookUp = dyn Fn(&str) -> Found + Send + Sync;
 
 /// Receives the result of a lookup, on another thread.
 type Waiting = Box<dyn FnOnce(Found) + Send>;
 
-/// How long a lookup may take before the last known addresses are used. They may belong to another machine by now, and
-/// clients do not check whom they reach, so the name server is asked first.
-const LOOKUP_PATIENCE: Span = Span::from_millis(250);
+/// How long a lookup may take before the last known addresses are used. They may belong to another machine by now,
+/// so the name server is asked first.
+pub(crate) const LOOKUP_PATIENCE: Span = Span::from_millis(250);
 /// How long addresses are used while the name server is slow. Later, another cluster may have them.
 const RECENT: Span = Span::from_millis(60_000);
 /// The limit for the first lookup of a name: resolvers ask a second name server after 5 s.
@@ -97,15 +98,12 @@ pub(crate) fn renew(known: &mut Vec<SocketAddr>, found: &[SocketAddr]) {
 impl Names {
     /// Returns the names that the operating system's resolver knows.
     pub(crate) fn of_system() -> Self {
-        static SYSTEM: LazyLock<Names> =
-            LazyLock::new(|| Names::new(|name| Ok(name.to_socket_addrs()?.collect())));
+        static SYSTEM: LazyLock<Names> = LazyLock::new(|| Names::new(resolve));
         SYSTEM.clone()
     }
 
     /// Looks names up with a function, which may block.
-    pub(crate) fn new(
-        look_up: impl Fn(&str) -> io::Result<Vec<SocketAddr>> + Send + Sync + 'static,
-    ) -> Self {
+    pub(crate) fn new(look_up: impl Fn(&str) -> Found + Send + Sync + 'static) -> Self {
         Self(Arc::new(Shared {
             look_up: Box::new(look_up),
             entries: Mutex::default(),
@@ -122,14 +120,15 @@ impl Names {
         &self,
         name: &str,
         then: impl FnOnce(Found) + Send + 'static,
-    ) -> Result<Time, String> {
+    ) -> Result<Time, LookupError> {
         let mut entries = lock(&self.0.entries);
         let entry = entries.get_or_default(name.to_string());
         if entry.waiting.is_empty() {
             let names = self.clone();
             let name = name.to_string();
-            spawn("raft-resolver", move || names.ask(&name))
-                .map_err(|error| format!("cannot start a thread to resolve a name: {error}"))?;
+            spawn("raft-resolver", move || names.ask(&name)).map_err(|error| {
+                LookupError::Failed(format!("cannot start a thread to resolve a name: {error}"))
+            })?;
             entry.asked = clock::now();
         }
         entry.waiting.push(Box::new(then));
@@ -139,15 +138,20 @@ impl Names {
     /// Looks a name up, and tells everyone who waits for it.
     fn ask(&self, name: &str) {
         let found = (self.0.look_up)(name).and_then(|found| match found[..] {
-            [] => Err(io::Error::other("it has no address")),
+            [] => Err(LookupError::Failed(format!(
+                "cannot resolve {name}: it has no address"
+            ))),
             [..] => Ok(found),
         });
-        let found = found.map_err(|error| format!("cannot resolve {name}: {error}"));
         let mut entries = lock(&self.0.entries);
         let entry = entries.get_or_default(name.to_string());
-        if let Ok(found) = &found {
-            renew(&mut entry.known, found);
-            entry.found = clock::now();
+        match &found {
+            Ok(found) => {
+                renew(&mut entry.known, found);
+                entry.found = clock::now();
+            }
+            Err(LookupError::NoSuchName(_)) => entry.known.clear(),
+            Err(LookupError::Failed(_)) => {}
         }
         let waiting = core::mem::take(&mut entry.waiting);
         if entry.known.is_empty() {
@@ -273,6 +277,10 @@ where
                 None => events.recv().ok(),
             };
             match event {
+                // Attempts that have begun at former addresses are dropped.
+                Some(Event::Found(Err(error @ LookupError::NoSuchName(_)))) => {
+                    return Err(io::Error::other(error).into());
+                }
                 Some(Event::Found(found)) => self.found(found),
                 Some(Event::Ended(address, Ok(reached))) => return Ok((address, reached)),
                 Some(Event::Ended(_, Err(error))) => {
@@ -323,6 +331,8 @@ where
             .map_or_else(Vec::new, |(_, known)| known);
         match found {
             Ok(mut found) => {
+                // Former addresses may have been queued while the name server was slow.
+                self.untried.clear();
                 // Begin with the address that was reached last.
                 sort_by_key(&mut found, |address| known.first() != Some(address));
                 self.queue(&found);

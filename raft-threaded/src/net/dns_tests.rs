@@ -18,7 +18,7 @@ fn silent_after(first: Vec<SocketAddr>) -> (Names, Sender<()>) {
         Some(addresses) => Ok(addresses),
         None => {
             let _ = silence.recv();
-            Err(ErrorKind::TimedOut.into())
+            Err(LookupError::Failed("cannot resolve it".to_string()))
         }
     });
     (names, sender)
@@ -44,6 +44,33 @@ fn a_silent_name_server_does_not_block_known_addresses() {
     let (names, _silence) = silent_after(vec![address]);
     for _ in 0..3 {
         assert_eq!(connect(&names, LONG).unwrap(), address);
+    }
+}
+
+/// Regression: a client sent its password to the new owner of the address of a removed name.
+#[test]
+fn the_addresses_of_a_name_outlast_a_failing_resolver_but_not_the_name() {
+    let found = addresses(["192.0.2.1:1"]);
+    let failed = Err(LookupError::Failed("SERVFAIL".to_string()));
+    let removed = Err(LookupError::NoSuchName("NXDOMAIN".to_string()));
+    let (answer, answers) = unbounded();
+    let names = Names::new(move |_| answers.recv().unwrap());
+    for (result, is_reached) in [
+        (Ok(found.clone()), true),
+        (failed.clone(), true),
+        (removed, false),
+        (failed, false),
+        (Ok(found), true),
+    ] {
+        // Addresses that are not recent wait for the lookup, however slow this machine is.
+        if let Some(entry) = lock(&names.0.entries).get_mut("db1:6379") {
+            entry.found = Time(0);
+        }
+        answer.send(result.clone()).unwrap();
+        // No connection is made: the function stands for one.
+        let attempt = |address, _| io::Result::Ok(address);
+        let reached = names.reach("db1:6379", TimeLimit::strict(LONG), attempt);
+        assert_eq!(reached.is_ok(), is_reached, "{result:?}");
     }
 }
 

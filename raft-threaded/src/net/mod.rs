@@ -6,6 +6,7 @@ pub(crate) mod dns;
 pub(crate) mod frame;
 pub(crate) mod listener;
 pub(crate) mod password;
+pub(crate) mod resolver;
 pub(crate) mod socket_options;
 pub(crate) mod stream;
 #[cfg_attr(not(feature = "tls"), path = "tls/disabled.rs")]

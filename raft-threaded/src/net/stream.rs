@@ -61,6 +61,11 @@ impl Security {
         lock(&self.peers).values().copied().collect()
     }
 
+    /// Forgets the address of a peer, because its name no longer has it.
+    pub(crate) fn forget_peer(&self, node: NodeId) {
+        lock(&self.peers).remove(&node);
+    }
+
     /// Wraps a connection to a node, which must authenticate as `node`.
     pub(crate) fn dial<S>(
         &self,

@@ -1,6 +1,7 @@
 //! The IP addresses behind a peer's names, and the results of connecting to them.
 //!
-//! Invariant: the addresses of a name are kept until a lookup finds others, so a silent name server disconnects no one.
+//! Invariant: the addresses of a name are kept until a lookup finds others or denies the name, so a
+//! failing name server disconnects no one.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -9,6 +10,7 @@ use raft_core::collections::VecMap;
 use rustix::io::Errno;
 
 use crate::net::dns::{Found, renew};
+use crate::net::resolver::LookupError;
 
 /// The IP addresses of all endpoints of one peer.
 #[derive(Debug, Default)]
@@ -93,8 +95,10 @@ impl Addresses {
             return false;
         };
         host.looking = false;
-        let Ok(found) = found else {
-            return false;
+        let found: &[SocketAddr] = match found {
+            Ok(found) => found,
+            Err(LookupError::NoSuchName(_)) => &[],
+            Err(LookupError::Failed(_)) => return false,
         };
         let now = host.addresses.get(host.at).copied();
         let is_new = |address: &&SocketAddr| !host.addresses.contains(address);
@@ -225,7 +229,7 @@ mod tests {
     fn a_name_keeps_its_address_until_a_lookup_replaces_it() {
         let (mut addresses, [one, other], [name]) = subject();
         assert!(addresses.begin_lookup(&name) && !addresses.begin_lookup(&name));
-        assert!(!addresses.end_lookup(&name, &Err("no answer".to_string())));
+        assert!(!addresses.end_lookup(&name, &Err(LookupError::Failed("no answer".to_string()))));
         assert_eq!(addresses.now(&name), Some(one));
         assert!(addresses.next(&name));
         assert_eq!(addresses.now(&name), Some(other));

@@ -20,7 +20,7 @@ use super::send_queue::Queue;
 use super::unsent_limit::UnsentLimit;
 use super::who_is::not_a_peer;
 use crate::base::log_limit::LogLimit;
-use crate::net::dns::Found;
+use crate::net::dns::{Found, LOOKUP_PATIENCE};
 use crate::net::frame::{Encoded, FrameError, small_frame, take_frame};
 use crate::net::socket_options::{give_up, keep_alive, limit_unsent};
 use crate::net::stream::{Security, Stream};
@@ -110,7 +110,7 @@ fn is_rejection(error: &io::Error) -> bool {
 enum State {
     /// Not connected; connect at this time.
     Idle(Time),
-    /// Waiting, until this time, for the first address of a name.
+    /// Waiting, until this time, for the lookup of a name.
     Resolving(Time),
     /// Connecting or connected; the next write shows which.
     Open(Open),
@@ -408,8 +408,8 @@ impl Outgoing {
 
     /// Connects if the backoff is over, or gives up an attempt that takes too long.
     ///
-    /// A name is looked up for each attempt. If it has known addresses, the attempt does not wait for the result: a
-    /// silent name server must not disconnect the members.
+    /// A name is looked up for each attempt. If it has known addresses, the attempt waits only
+    /// briefly for the result: a silent name server must not disconnect the members.
     pub(super) fn dial(&mut self, now: Time, registry: &Registry) -> Need {
         if self.retry_at().is_none_or(|at| now < at) {
             return Need::Nothing;
@@ -420,8 +420,14 @@ impl Outgoing {
             open.asked = true;
             return Need::Identify(self.endpoints.now().to_string());
         }
+        let endpoint = self.endpoints.now().to_string();
+        let has_address = self.addresses.count(&endpoint) > 0;
         match self.state {
             State::Idle(_) => {}
+            State::Resolving(_) if has_address => {
+                self.connect(now, registry);
+                return Need::Nothing;
+            }
             State::Resolving(_) => {
                 let silent = "the name server does not answer";
                 self.fail(&io::Error::new(ErrorKind::TimedOut, silent), now, registry);
@@ -432,9 +438,12 @@ impl Outgoing {
                 return Need::Nothing;
             }
         }
-        let endpoint = self.endpoints.now().to_string();
         let must_look_up = self.addresses.begin_lookup(&endpoint);
-        self.connect(now, registry);
+        if must_look_up && has_address {
+            self.state = State::Resolving(now + LOOKUP_PATIENCE);
+        } else {
+            self.connect(now, registry);
+        }
         if must_look_up {
             Need::Resolve(endpoint)
         } else {
@@ -445,19 +454,30 @@ impl Outgoing {
     /// Continues after a name was looked up.
     pub(super) fn resolved(&mut self, name: &str, found: &Found, now: Time, registry: &Registry) {
         let has_moved = self.addresses.end_lookup(name, found);
-        if self.endpoints.now() != name || self.is_established() {
+        if self.endpoints.now() != name {
             return;
         }
-        match (found, &self.state) {
-            (Ok(_), _) if has_moved => {
-                self.close(registry);
-                self.connect(now, registry);
+        let has_address = self.addresses.count(name) > 0;
+        if !has_address {
+            let (node, security) = &self.guard;
+            security.forget_peer(*node);
+        }
+        if self.is_established() {
+            return;
+        }
+
+        let must_restart = has_moved || matches!(self.state, State::Resolving(_));
+        if let Err(error) = found {
+            let error = io::Error::other(error.clone());
+            if must_restart && !has_address {
+                self.address = None;
+                return self.fail(&error, now, registry);
             }
-            (Err(error), State::Resolving(_)) => {
-                self.fail(&io::Error::other(error.clone()), now, registry);
-            }
-            (Err(error), _) => self.tell(&io::Error::other(error.clone()), now),
-            (Ok(_), _) => {}
+            self.tell(&error, now);
+        }
+        if must_restart {
+            self.close(registry);
+            self.connect(now, registry);
         }
     }
 

@@ -6,6 +6,7 @@ use mio::Poll;
 
 use super::*;
 use crate::base::fixtures::{self, assert_matches};
+use crate::net::resolver::LookupError;
 
 const SECOND: u64 = 1_000_000_000;
 
@@ -191,7 +192,7 @@ fn a_failed_lookup_keeps_the_last_known_address() {
     let (_there, address) = listener();
     let mut peer = peer_at("db1:7101");
     let found = Ok(vec![address.parse().unwrap()]);
-    let lost = Err("no answer".into());
+    let lost = Err(LookupError::Failed("no answer".into()));
     for (second, addresses, is_open) in [(0, &lost, false), (10, &found, true), (20, &lost, true)] {
         let now = Time(second * SECOND);
         let name = "db1:7101".to_string();
@@ -200,6 +201,36 @@ fn a_failed_lookup_keeps_the_last_known_address() {
         assert_eq!(peer.is_open(), is_open);
         peer.fail(&ErrorKind::ConnectionReset.into(), now, poll.registry());
     }
+}
+
+/// Regression: a node sent its messages to the new owner of the address of a removed name.
+#[test]
+fn the_address_of_a_removed_name_is_not_dialed() {
+    let poll = Poll::new().unwrap();
+    let (_stranger, address) = listener();
+    let removed = Err(LookupError::NoSuchName("no such name".into()));
+    let failed = Err(LookupError::Failed("no answer".into()));
+    let mut peer = peer_with_name(&[&address], &poll);
+    assert_eq!(peer.guard.1.peers().len(), 1);
+    reset(&mut peer, Time(0), &poll);
+    for found in [&removed, &failed] {
+        let now = peer.retry_at().unwrap();
+        assert_matches!(peer.dial(now, poll.registry()), Need::Resolve(_));
+        assert!(!peer.is_open());
+        peer.resolved("db1:7101", found, now, poll.registry());
+        assert!(!peer.is_open());
+        assert_eq!(
+            peer.guard.1.peers(),
+            [],
+            "the probe of TLS files uses these"
+        );
+    }
+
+    let now = peer.retry_at().unwrap();
+    peer.dial(now, poll.registry());
+    let found = Ok(vec![address.parse().unwrap()]);
+    peer.resolved("db1:7101", &found, now, poll.registry());
+    assert!(peer.is_open(), "the name is back");
 }
 
 /// The process of the peer has ended, but its machine is running and refuses connections.
@@ -244,12 +275,15 @@ fn a_peer_that_sends_again_is_dialed_at_once() {
 }
 
 /// Tries to connect until a connection is established or no attempt is due. Returns whether the peer was reported to be
-/// down.
+/// down. Each lookup fails at once.
 fn keep_dialing(peer: &mut Outgoing, now: Time, poll: &mut Poll) -> bool {
     let mut events = mio::Events::with_capacity(8);
     let mut is_down = false;
     loop {
-        peer.dial(now, poll.registry());
+        if let Need::Resolve(name) = peer.dial(now, poll.registry()) {
+            let failed = Err(LookupError::Failed("no answer".into()));
+            peer.resolved(&name, &failed, now, poll.registry());
+        }
         while peer.is_open() && !peer.is_established() {
             poll.poll(&mut events, None).unwrap();
             let _ = peer.read(now, poll.registry()) && peer.flush(now, poll.registry());
@@ -292,6 +326,8 @@ fn a_silent_name_server_does_not_keep_a_peer_disconnected() {
         let now = reset(&mut peer, Time(second * SECOND), &poll);
         let need = peer.dial(now, poll.registry());
         assert_eq!(need != Need::Nothing, asks);
+        let now = if asks { now + LOOKUP_PATIENCE } else { now };
+        peer.dial(now, poll.registry());
         assert!(peer.is_open());
         keep_dialing(&mut peer, now, &mut poll);
         assert!(peer.is_established());

@@ -269,6 +269,7 @@ impl Peer {
 mod tests {
 
     use super::*;
+    use crate::net::resolver::LookupError;
     use crate::transport::fixtures::{self, identity, identity_with, introduction, member};
 
     const SECOND: u64 = 1_000_000_000;
@@ -359,7 +360,8 @@ mod tests {
         let mut peers = with_member();
         let connection = peers.get_mut(member(2)).unwrap();
         connection.dial(Time(0), registry);
-        connection.resolved("b:1", &Err("no such name".to_string()), Time(0), registry);
+        let error = LookupError::NoSuchName("no such name".to_string());
+        connection.resolved("b:1", &Err(error), Time(0), registry);
         peers.forget_guests(Time(SECOND), |_| false);
         assert!(endpoint(&peers, 2).is_some(), "it is a member");
         peers.set_members(&members(&[(1, "a:1")]), Time(0), || Token(3));

@@ -188,6 +188,7 @@ mod tests {
     use super::*;
     use crate::base::channel;
     use crate::base::mutex::lock;
+    use crate::net::resolver::LookupError;
     use crate::transport::fixtures::{identity, introduction, listener, member};
 
     /// Answers one connection with these bytes.
@@ -211,7 +212,7 @@ mod tests {
         let inquiry = AskOverTcp {
             names: Names::new(move |_| {
                 let _ = lock(&test_ends).recv_timeout(Duration::from_secs(10));
-                Err(io::Error::other("the lookup has ended"))
+                Err(LookupError::Failed("the lookup has ended".to_string()))
             }),
             security: Security::default(),
         };

@@ -1,0 +1,73 @@
+//! Asks the resolver of the operating system for a name, and tells an answer from a failure.
+
+use std::io::{self, ErrorKind};
+use std::net::SocketAddr;
+
+use dns_lookup::{AddrInfoHints, LookupErrorKind, SockType, getaddrinfo};
+use raft_core::Span;
+
+use crate::base::clock;
+
+/// Just below the shortest timeout that a resolver can have.
+const ANSWER_MAX: Span = Span::from_millis(900);
+
+/// The reason why a lookup has found no address.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum LookupError {
+    /// The resolver says that the name has none. Its former addresses may belong to anybody.
+    #[error("{0}")]
+    NoSuchName(String),
+    /// The resolver has failed, so the last known addresses are the best guess.
+    #[error("{0}")]
+    Failed(String),
+}
+
+/// Returns the addresses of `host:port`, and blocks meanwhile.
+pub(super) fn resolve(name: &str) -> Result<Vec<SocketAddr>, LookupError> {
+    let explain = |error: io::Error| format!("cannot resolve {name}: {error}");
+    let Some((host, port)) = name.rsplit_once(':') else {
+        let error = io::Error::new(ErrorKind::InvalidInput, "it has no port");
+        return Err(LookupError::Failed(explain(error)));
+    };
+    let hints = AddrInfoHints {
+        socktype: SockType::Stream.into(),
+        ..AddrInfoHints::default()
+    };
+    let asked = clock::now();
+    match getaddrinfo(Some(host), Some(port), Some(hints)) {
+        Ok(found) => Ok(found.flatten().map(|found| found.sockaddr).collect()),
+        Err(error) if is_definite(error.kind(), clock::now() - asked) => {
+            Err(LookupError::NoSuchName(explain(error.into())))
+        }
+        Err(error) => Err(LookupError::Failed(explain(error.into()))),
+    }
+}
+
+/// Returns whether an error shows that a name has no address.
+///
+/// glibc reports NXDOMAIN as `NoName`, and an answer without addresses as `NoData`. SERVFAIL, a
+/// refusal and silence are `Again`. But it reports only its last attempt: a timeout becomes `NoName`
+/// if a later search domain or source, such as `myhostname`, lacks the name.
+fn is_definite(kind: LookupErrorKind, took: Span) -> bool {
+    matches!(kind, LookupErrorKind::NoName | LookupErrorKind::NoData) && took < ANSWER_MAX
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_prompt_denial_is_definite() {
+        for (kind, millis, expected) in [
+            (LookupErrorKind::NoName, 20, true),
+            (LookupErrorKind::NoData, 20, true),
+            (LookupErrorKind::NoName, 1_000, false),
+            (LookupErrorKind::Again, 20, false),
+            (LookupErrorKind::Fail, 20, false),
+            (LookupErrorKind::System, 20, false),
+        ] {
+            let found = is_definite(kind, Span::from_millis(millis));
+            assert_eq!(found, expected, "{kind:?} after {millis} ms");
+        }
+    }
+}
