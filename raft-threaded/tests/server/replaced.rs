@@ -84,7 +84,11 @@ fn a_client_waits_for_its_own_cluster_while_another_one_has_its_address() {
 
     let foreign = new_cluster();
     let other = foreign.identity().cluster;
-    foreign.serve_clients(port.clone()).unwrap();
+    // It would refuse the password, so the errors show that it has got none.
+    let mut foreign_port = port.clone();
+    foreign_port.admin_password = None;
+    foreign_port.password = Some(Password::from_secret("another").unwrap());
+    foreign.serve_clients(foreign_port).unwrap();
     check_names_both(client.query(&()), own, other);
     check_names_both(client.query_stale(&()), own, other);
     check_names_both(client.propose(&Serde(1)), own, other);

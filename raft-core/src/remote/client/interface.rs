@@ -59,7 +59,8 @@ impl ClientOptions {
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum ClientInput<'a> {
-    /// A link is open. The client sends this password on it, which may be empty.
+    /// A link is open. The client sends this password on it, which may be empty. If it knows its
+    /// cluster, it first checks that the server belongs to no other one.
     Connected(LinkId, Bytes),
     /// Bytes have arrived.
     Received(LinkId, &'a [u8]),

@@ -6,7 +6,7 @@
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::string::String;
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 
 use super::task::Question;
 use crate::remote::format::frame::put_frame;
@@ -25,6 +25,10 @@ pub(super) struct Link {
     pub(super) server: usize,
     /// The group in the hello; `None` if the link leads to a server.
     pub(super) group: Option<GroupId>,
+    /// Whether it may ask for the cluster before it sends the password.
+    pub(super) may_ask_cluster: bool,
+    /// The password, while the answer to that question is awaited.
+    pub(super) withheld: Option<Bytes>,
     /// `None` before the welcome.
     pub(super) terms: Option<Terms>,
     /// The cluster that a server has last named on this link: in its welcome, a roster or a position. The client has accepted it.

@@ -22,8 +22,8 @@ use super::ranking::Standing;
 use super::servers::Reach;
 use super::{Client, group_of};
 use crate::remote::format::calls::MemberList;
-use crate::remote::format::frame::{put_frame, take_frame};
-use crate::remote::format::messages::{HELLO_BYTES_MAX, Hello, Terms, Welcome};
+use crate::remote::format::frame::take_frame;
+use crate::remote::format::messages::{HELLO_BYTES_MAX, Terms, Welcome};
 use crate::remote::link_id::LinkId;
 use crate::remote::retry::Failure;
 use crate::{ClusterId, Connectivity, GroupId, NodeId, RequestId, Span};
@@ -121,7 +121,7 @@ impl Client {
         id
     }
 
-    /// Sends the hello on a link that the driver has opened, and restarts the deadline for the welcome.
+    /// Begins the greeting on a link that the driver has opened, and restarts the deadline for the welcome.
     pub(super) fn connected(&mut self, id: LinkId, password: Bytes) {
         let Some(link) = self.links.get_mut(&id) else {
             return;
@@ -133,12 +133,7 @@ impl Client {
         link.opens_by = self.now + self.options.patience;
         self.opening.insert(link.opens_by, id);
 
-        let hello = Hello {
-            password,
-            group: link.group,
-        };
-        put_frame(&mut link.output.bytes, |out| hello.put(out));
-        self.sending.insert(id);
+        self.greet(id, password);
     }
 
     /// Handles the first message of a server, if it has arrived. An error means that the link cannot be used, and has to be closed.
@@ -151,20 +146,36 @@ impl Client {
             Ok(None) => return Ok(()),
             Err(_) => return Err(foreign(&link.input)),
         };
+        let knows_question = Welcome::knows_question(body.clone());
         let welcome = Welcome::decode(body);
         let welcome = welcome.map_err(|refusal| Failed::refusal(Failure::NotHere, refusal))?;
-        if link.group.is_some() {
-            let server = link.server;
-            if let Welcome::Accepted(terms) = &welcome {
-                self.bind_host(terms.host_cluster)?;
-            }
-            // A refusal is a sign of life, too.
-            self.hosts[server].is_silent = false;
-            self.rate_hosts();
+        if link.withheld.is_some() && !knows_question {
+            return self.reopen_without_question(id, &welcome);
         }
         match welcome {
-            Welcome::Accepted(terms) => self.accepted(id, terms),
-            Welcome::Refused { failure, why } => Err(Failed::new(failure, Cause::Refusal(why))),
+            Welcome::Cluster(found) => self.send_password(id, found),
+            Welcome::Accepted(terms) => {
+                if link.group.is_some() {
+                    self.bind_host(terms.host_cluster)?;
+                }
+                self.note_sign_of_life(id);
+                self.accepted(id, terms)?;
+                self.may_ask_cluster = knows_question;
+                Ok(())
+            }
+            Welcome::Refused { failure, why } => {
+                self.note_sign_of_life(id);
+                Err(Failed::new(failure, Cause::Refusal(why)))
+            }
+        }
+    }
+
+    /// Notes that a hello was answered, if the link leads to a host.
+    fn note_sign_of_life(&mut self, id: LinkId) {
+        let link = &self.links[&id];
+        if link.group.is_some() {
+            self.hosts[link.server].is_silent = false;
+            self.rate_hosts();
         }
     }
 
@@ -243,6 +254,7 @@ impl Client {
             address: servers[server].address.clone(),
             server,
             group,
+            may_ask_cluster: self.may_ask_cluster,
             opens_by: self.now + self.options.patience,
             ..Link::default()
         };
@@ -261,22 +273,17 @@ impl Client {
     /// Opens a link for requests after its welcome, and learns the server's id, cluster and members. Returns an error if the server
     /// belongs to a cluster that the client must not use.
     fn accepted(&mut self, id: LinkId, terms: Terms) -> Result<(), Failed> {
-        let Some(link) = self.links.get_mut(&id) else {
+        let Some(link) = self.links.get(&id) else {
             return Ok(());
         };
         let cluster = terms.roster.cluster;
         // The channel without a group is that for a cluster of servers. The welcome of a host has an empty roster.
         let is_server = link.channels.contains_key(&None);
         if is_server {
-            self.homes.meet(None, cluster);
-            self.homes.check(None, cluster)?;
-            let servers = &mut group_of(&mut self.groups, None).servers;
-            if let Err(failed) = servers.check(link.server, cluster) {
-                self.note_other_cluster(id, cluster);
-                return Err(failed);
-            }
+            self.check_server(id, cluster)?;
         }
 
+        let link = self.links.get_mut(&id).expect("a check closes no link");
         for (key, channel) in &mut link.channels {
             let servers = &mut group_of(&mut self.groups, *key).servers;
             servers.note_attempt(link.server, Reach::Connected);
@@ -295,6 +302,15 @@ impl Client {
             self.learn_from_welcome(roster);
         }
         Ok(())
+    }
+
+    /// Checks the cluster that a server names in or before its welcome.
+    pub(super) fn check_server(&mut self, id: LinkId, found: ClusterId) -> Result<(), Failed> {
+        self.homes.meet(None, found);
+        self.homes.check(None, found)?;
+        let servers = &mut group_of(&mut self.groups, None).servers;
+        let checked = servers.check(self.links[&id].server, found);
+        checked.inspect_err(|_| self.note_other_cluster(id, found))
     }
 
     /// Checks the cluster that a server names after its welcome, in a roster or a position. If the client must not use that
@@ -340,7 +356,7 @@ impl Client {
     }
 
     /// Takes all groups off a link, and returns their queued requests. The caller has to fail these.
-    fn detach(&mut self, id: LinkId) -> Vec<RequestId> {
+    pub(super) fn detach(&mut self, id: LinkId) -> Vec<RequestId> {
         let mut queued = Vec::new();
         let Some(link) = self.links.get_mut(&id) else {
             return queued;
@@ -406,7 +422,7 @@ impl Client {
     }
 
     /// Asks the driver to close a link that no group uses any more. The attempts on it will get no answer.
-    fn remove_link(&mut self, id: LinkId) {
+    pub(super) fn remove_link(&mut self, id: LinkId) {
         let Some(link) = self.links.remove(&id) else {
             return;
         };

@@ -14,6 +14,7 @@
 mod attempts;
 mod discovery;
 pub(super) mod error;
+mod greeting;
 mod identity;
 pub(super) mod interface;
 pub(super) mod job;
@@ -78,6 +79,9 @@ pub struct Client {
     /// The cluster of these hosts, once the options or a welcome have named it.
     host_cluster: Option<ClusterId>,
     homes: Homes,
+    /// Whether new links may ask for the cluster: not after a welcome in format 1.5, whose servers
+    /// count the question as a refused client.
+    may_ask_cluster: bool,
     links: BTreeMap<LinkId, Box<Link>>,
     /// The deadlines of the links without a welcome.
     opening: Timers<LinkId>,
@@ -221,6 +225,7 @@ impl Client {
             probe_at: Time::NEVER,
             host_cluster: options.host_cluster,
             homes: Homes::new(options.follows_recovery),
+            may_ask_cluster: true,
             options,
             now: Time(0),
             random: ChaCha8Rng::seed_from_u64(seed),

@@ -394,7 +394,7 @@ fn next_answer(input: &mut BytesMut) -> Result<Option<(u64, Answer)>, String> {
     if Welcome::is_one(&body) {
         return match Welcome::decode(body).map_err(invalid)? {
             Welcome::Refused { why, .. } => Err(why),
-            Welcome::Accepted(_) => Err("the server began again".to_string()),
+            Welcome::Accepted(_) | Welcome::Cluster(_) => Err("the server began again".to_string()),
         };
     }
     Answer::decode(body).map(Some).map_err(invalid)

@@ -25,6 +25,7 @@ pub(crate) fn check_client_frames(bytes: &[u8], piece: usize) {
     let hello = Hello {
         password: Bytes::new(),
         group: None,
+        asks_cluster: false,
     };
     let mut stream = frame(|out| hello.put(out));
     // With a valid frame around them, the bytes reach the decoder.

@@ -17,6 +17,8 @@ pub(crate) struct Intake {
     pub(crate) buffer: BytesMut,
     /// Whether the hello was taken.
     has_hello: bool,
+    /// Whether a question for the cluster was taken before it.
+    has_question: bool,
     request_bytes_max: u64,
 }
 
@@ -33,6 +35,7 @@ impl Intake {
         Self {
             buffer,
             has_hello: false,
+            has_question: false,
             request_bytes_max,
         }
     }
@@ -66,8 +69,14 @@ impl Intake {
             let (id, request) = Request::decode(body)?;
             return Ok(Some(Received::Request(id, request)));
         }
-        self.has_hello = true;
-        Ok(Some(Received::Hello(Hello::decode(body)?)))
+        let hello = Hello::decode(body)?;
+        if !hello.asks_cluster {
+            self.has_hello = true;
+        } else if core::mem::replace(&mut self.has_question, true) {
+            // The answers to further questions would let a stranger fill the output.
+            return Err(Refusal::Malformed);
+        }
+        Ok(Some(Received::Hello(hello)))
     }
 }
 

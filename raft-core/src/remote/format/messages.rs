@@ -19,9 +19,11 @@ pub(super) const MAGIC: [u8; 8] = *b"raft-cli";
 /// The major version of the format. Both ends must have the same one.
 pub(crate) const MAJOR: u16 = 1;
 /// The latest minor version of the format.
-pub(crate) const MINOR: u16 = 5;
+pub(crate) const MINOR: u16 = 6;
 /// The lowest minor version that the other end may have: that of the last release.
 const MINOR_MIN: u16 = 5;
+/// The first minor version in which a server answers a hello that asks for its cluster.
+const MINOR_WITH_QUESTION: u16 = 6;
 /// The id of a ping, and of its answer.
 pub(crate) const PING: u64 = 0;
 
@@ -36,6 +38,8 @@ const REPLY_BYTES_MAX: u64 = ANSWER_BYTES_MAX / 2;
 
 /// The code in a welcome. A refusal has the code of its failure in that place.
 const ACCEPTED: u8 = 0;
+/// The code in the answer to a hello that asks for the cluster.
+const CLUSTER: u8 = 1;
 
 /// The byte that tells the kind of a request.
 mod request_kind {
@@ -61,13 +65,20 @@ mod answer_kind {
 pub(crate) struct Hello {
     pub(crate) password: Bytes,
     pub(crate) group: Option<GroupId>,
+    /// Whether it only asks for the cluster. Another hello, with the password, follows the answer.
+    pub(crate) asks_cluster: bool,
 }
 
 /// The first message of a server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Welcome {
     Accepted(Terms),
-    Refused { failure: Failure, why: String },
+    /// The answer to [`Hello::asks_cluster`]: the cluster of a server, or the cluster of hosts.
+    Cluster(ClusterId),
+    Refused {
+        failure: Failure,
+        why: String,
+    },
 }
 
 /// The limits of a server for one connection, and its place in the cluster.
@@ -244,8 +255,9 @@ fn put_prefix(out: &mut BytesMut) {
     out.put_u16_le(MINOR);
 }
 
-/// Removes the magic and the version. Refuses another magic or major version, and an outdated minor one.
-fn take_prefix(body: &mut Bytes, sender: &'static str) -> Result<(), Refusal> {
+/// Removes the magic and the version, and returns the minor version. Refuses another magic or major
+/// version, and an outdated minor one.
+fn take_prefix(body: &mut Bytes, sender: &'static str) -> Result<u16, Refusal> {
     if !body.starts_with(&MAGIC) {
         return Err(Refusal::Foreign(Protocol::Other));
     }
@@ -258,7 +270,7 @@ fn take_prefix(body: &mut Bytes, sender: &'static str) -> Result<(), Refusal> {
     if minor < MINOR_MIN {
         return Err(Refusal::Outdated { sender, minor });
     }
-    Ok(())
+    Ok(minor)
 }
 
 fn put_session(SessionId(session): SessionId, out: &mut BytesMut) {
@@ -310,8 +322,10 @@ impl Hello {
         let password = &self.password[..self.password.len().min(u16::MAX.into())];
         out.put_u16_le(u16::try_from(password.len()).unwrap_or(u16::MAX));
         out.put_slice(password);
-        // Without a group, the hello ends here.
-        if self.group.is_some() {
+        // Without a group or a question, the hello ends here.
+        if self.asks_cluster {
+            out.put_slice(&calls::encode(&(self.group, true), &[]));
+        } else if self.group.is_some() {
             out.put_slice(&calls::encode(&self.group, &[]));
         }
     }
@@ -326,6 +340,7 @@ impl Hello {
         Ok(Self {
             password: body.split_to(length),
             group: calls::take::<Option<GroupId>>(&mut body).flatten(),
+            asks_cluster: calls::take(&mut body).unwrap_or(false),
         })
     }
 }
@@ -366,6 +381,11 @@ impl Welcome {
         body.starts_with(&MAGIC)
     }
 
+    /// Returns whether the server that has sent this body knows [`Hello::asks_cluster`].
+    pub(crate) fn knows_question(mut body: Bytes) -> bool {
+        take_prefix(&mut body, "server").is_ok_and(|minor| minor >= MINOR_WITH_QUESTION)
+    }
+
     /// Appends the body of the welcome's frame.
     pub(crate) fn put(&self, out: &mut BytesMut) {
         match self {
@@ -373,6 +393,11 @@ impl Welcome {
                 put_prefix(out);
                 out.put_u8(ACCEPTED);
                 terms.put(out);
+            }
+            Self::Cluster(cluster) => {
+                put_prefix(out);
+                out.put_u8(CLUSTER);
+                out.put_u128_le(cluster.0);
             }
             Self::Refused { failure, why } => {
                 put_prefix(out);
@@ -387,6 +412,7 @@ impl Welcome {
         take_prefix(&mut body, "server")?;
         match body.try_get_u8()? {
             ACCEPTED => Terms::decode(body).map(Self::Accepted),
+            CLUSTER => Ok(Self::Cluster(ClusterId(body.try_get_u128_le()?))),
             code => Ok(Self::Refused {
                 failure: failure(code)?,
                 why: text(&body),

@@ -1,4 +1,4 @@
-//! The messages between a client and the port of a server or host: format "client 1.5".
+//! The messages between a client and the port of a server or host: format "client 1.6".
 //!
 //! Both directions are streams of frames: the length of the body and its CRC-32 (`u32` each), then the body. All
 //! numbers are little-endian.
@@ -6,6 +6,8 @@
 //! | body | fields |
 //! | --- | --- |
 //! | hello, the client's first | magic `raft-cli`, major and minor version (`u16` each), length of the password (`u16`), password; at a host, the group |
+//! | question, optional before the hello | a hello without a password, the optional group, 1 (`u8`) |
+//! | answer to it | magic, major and minor version, 1, the cluster of the server or of the hosts (`u128`) |
 //! | welcome, the server's first | magic, major and minor version, 0, longest request (`u64`), most requests without an answer (`u32`); as values of [`calls`]: the node's id, its roster, the group of the hello, the most bytes of requests without an answer, and at a host the cluster of hosts |
 //! | refusal, instead of it or before the end | magic, major and minor version, code of the failure (`u8`), text in UTF-8 |
 //! | request | id (`u64`), kind (`u8`), fields |
@@ -37,12 +39,15 @@
 //! they change: a reply whose value is the list of their ids and addresses. A second value may follow: the number of hosts that it
 //! reaches, the ids of those that it does not, and the ids of those whose ports it has not learned yet.
 //!
+//! A client that knows its cluster asks first, so that no other one gets its password. A server of
+//! 1.5 takes the question for a hello. The client then connects again, and does not ask.
+//!
 //! Another major version is refused, and so is a minor version below 5. In a later one, a hello or welcome may be longer, and there
 //! may be more kinds of requests and answers. A server ignores the rest of a longer hello, and refuses a request of an unknown kind
 //! without ending the connection.
 //!
-//! Invariant: before a client has sent the password, it learns nothing but the version, and can make the server store
-//! no more than a hello.
+//! Invariant: before a client has sent the password, it learns nothing but the version and the
+//! cluster, and can make the server store no more than a hello.
 
 pub(super) mod calls;
 pub(super) mod check;

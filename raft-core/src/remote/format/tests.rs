@@ -54,6 +54,24 @@ fn hello() -> Hello {
     Hello {
         password: Bytes::from("sesame"),
         group: None,
+        asks_cluster: false,
+    }
+}
+
+fn question() -> Hello {
+    Hello {
+        password: Bytes::new(),
+        group: None,
+        asks_cluster: true,
+    }
+}
+
+#[test]
+fn a_stranger_may_ask_for_the_cluster_only_once() {
+    for (second, refusal) in [(hello(), None), (question(), Some(Refusal::Malformed))] {
+        let mut stream = frame(|out| question().put(out));
+        stream.unsplit(frame(|out| second.put(out)));
+        assert_eq!(read(&stream, stream.len()).1, refusal);
     }
 }
 
@@ -275,12 +293,18 @@ fn the_encoding_of_groups_and_withdrawals_is_stable() {
 #[test]
 fn the_encoding_of_hellos_and_welcomes_is_stable() {
     let body = |put: &dyn Fn(&mut BytesMut)| frame(put).split_off(FRAME_HEADER_BYTES).freeze();
-    let start = b"raft-cli\x01\0\x05\0";
+    let start = b"raft-cli\x01\0\x06\0";
     for (group, end) in [(None, &b""[..]), (Some(GroupId(2)), b"\x01\x02")] {
         let hello = Hello { group, ..hello() };
         let expected = [start, &b"\x06\0sesame"[..], end].concat();
         assert_eq!(body(&|out| hello.put(out)), expected);
     }
+
+    let expected = [start, &b"\0\0\0\x01"[..]].concat();
+    assert_eq!(body(&|out| question().put(out)), expected);
+    let answer = Welcome::Cluster(ClusterId(9));
+    let expected = [start, &[1, 9][..], &[0; 15]].concat();
+    assert_eq!(body(&|out| answer.put(out)), expected);
 
     let of_server = Terms {
         request_bytes_max: 5,

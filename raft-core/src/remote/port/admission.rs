@@ -27,6 +27,24 @@ const WELCOME_MEMBERS_MAX: usize = 60;
 const PASSWORD_CHECK: Span = Span::from_millis(1_000);
 
 impl Connection {
+    /// Answers the question for the cluster, which a client asks before it sends its password.
+    pub(super) fn name_cluster(&mut self, shared: &mut Shared, backend: &mut impl Backend) {
+        let unknown = |failure, why: &str| Welcome::Refused {
+            failure,
+            why: why.to_string(),
+        };
+        let answer = match shared.options.host_cluster {
+            Some(cluster) => Welcome::Cluster(cluster),
+            None => match &shared.topic(None, backend).roster {
+                Ok(Some(roster)) => Welcome::Cluster(roster.cluster),
+                // To name no cluster would get this server the password of any.
+                Ok(None) => unknown(Failure::NotDone, "the server is starting"),
+                Err(absence) => unknown(absence.failure(), &absence.to_string()),
+            },
+        };
+        put_frame(&mut self.output.bytes, |out| answer.put(out));
+    }
+
     /// Answers a hello: checks its password, the limit for clients and its group, and sends the welcome. An error is the reason to
     /// refuse the client.
     pub(super) fn admit(

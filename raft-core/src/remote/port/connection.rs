@@ -361,6 +361,10 @@ impl Connection {
         }
         loop {
             match self.intake.take()? {
+                Some(Received::Hello(hello)) if hello.asks_cluster => {
+                    self.admitted = 0;
+                    self.name_cluster(shared, backend);
+                }
                 Some(Received::Hello(hello)) => {
                     self.admitted = 0;
                     self.admit(hello, shared, backend)?;

@@ -7,6 +7,7 @@ mod clusters;
 mod host_choice;
 mod host_clusters;
 mod network;
+mod passwords;
 mod port;
 mod requests;
 mod script;

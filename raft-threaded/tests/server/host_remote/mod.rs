@@ -190,7 +190,7 @@ fn a_client_sends_no_request_to_an_outdated_server() {
         };
         let server = thread::Builder::new().spawn(serve).unwrap();
         check_refused(options, "upgrade all nodes and clients to 0.1.2 first");
-        let hello = frame(b"raft-cli\x01\0\x05\0\0\0\x01\x05");
+        let hello = frame(b"raft-cli\x01\0\x06\0\0\0\x01\x05");
         assert_eq!(server.join().unwrap(), hello);
     }
 }
