@@ -4,7 +4,7 @@
 
 use raft_core::NodeId;
 use raft_core::replica::Filter;
-use raft_threaded::{ClientPort, Password, RemoteError, RemoteOptions, WatchError};
+use raft_threaded::{ClientPort, Password, RemoteAdmin, RemoteError, RemoteOptions, WatchError};
 use std::time::Duration;
 
 use crate::ledgers::Ledgers;
@@ -24,6 +24,30 @@ fn an_administrator_reaches_a_full_port() {
     let client = cluster.remote(1);
     client.position().unwrap();
     cluster.admin(1).status(NodeId(1)).unwrap();
+}
+
+/// Otherwise a proxy or a sidecar would make all of its clients administrators.
+#[test]
+fn a_local_client_of_an_open_port_needs_the_password_for_orders_and_reserved_places() {
+    let cluster = Ledgers::with(1, |port| {
+        port.clients_max = 1;
+        port.password = None;
+        port.admin_password = secret("admin");
+    });
+    let without_password = |timeout| {
+        let mut options = cluster.options(1);
+        options.password = None;
+        options.timeout = timeout;
+        RemoteAdmin::new(options).unwrap()
+    };
+    let first = without_password(Duration::from_secs(60));
+    let error = first.members().unwrap_err().to_string();
+    assert!(error.contains("administration"), "{error}");
+    let second = without_password(Duration::from_millis(200));
+    eventually("a refusal by the full port", || {
+        let error = second.members().unwrap_err().to_string();
+        error.contains("the server is full").then_some(())
+    });
 }
 
 /// A port had lost its password, and its clients worked as if it checked theirs.

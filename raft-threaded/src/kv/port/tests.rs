@@ -333,6 +333,23 @@ fn commands_before_authentication_are_refused() {
     port.expect_starts(["-ERR a value of ", "+OK", "+RESET", "-NOAUTH ", "+OK"]);
 }
 
+/// Otherwise a proxy or a sidecar would make all of its clients administrators.
+#[test]
+fn local_clients_need_the_password_for_administration_also_in_reserved_places() {
+    for clients_max in [2, 0] {
+        let mut port = TestPort::with_access(Access {
+            password: Some(Password::from_secret("sesame").unwrap()),
+            open_orders: true,
+        });
+        port.front.clients_max = clients_max;
+        let orders = "raft.detach 1\r\nraft.status\r\nclient list\r\nclient kill id 1\r\n";
+        let commands = format!("{orders}auth sesame\r\nraft.campaign\r\n");
+        port.requests_for(&commands, 1);
+        port.expect_starts(["-NOAUTH "; 4]);
+        port.expect_lines(["+OK"]);
+    }
+}
+
 /// Idle connections without a password used up the limit, so even the operator's requests were refused.
 #[test]
 fn unauthenticated_connections_make_room_for_new_ones() {
