@@ -37,7 +37,8 @@ pub struct KvClientOptions {
     /// The client addresses of the nodes, preferably all. Any node accepts any command; the client stays with one until
     /// it fails.
     pub nodes: Vec<String>,
-    /// The password, if the nodes require one.
+    /// The password, if the nodes require one. Once the client knows its cluster, it sends none to
+    /// another one, unless that runs release 0.1 or the client follows a recovery.
     pub password: Option<Password>,
     /// The file with the certificates of the authority, if the nodes encrypt. Each node's certificate must be valid for
     /// its host name; at a loopback address, that of any node is valid.
@@ -174,6 +175,14 @@ impl Home {
         }
 
         let found = &node.cluster_id;
+        self.check(found, options)?;
+        self.cluster = Some(found.clone());
+        self.searched = None;
+        Ok(())
+    }
+
+    /// Checks that the client may use the cluster of a node.
+    fn check(&mut self, found: &str, options: &KvClientOptions) -> Result<(), Failed> {
         if let Some(expected) = self.cluster.as_ref().filter(|known| *known != found) {
             let mismatch =
                 format!("expected a member of cluster {expected}, found one of cluster {found}");
@@ -195,9 +204,14 @@ impl Home {
                 return Err(Failed(Failure::NotDone, why));
             }
         }
-        self.cluster = Some(found.clone());
-        self.searched = None;
         Ok(())
+    }
+
+    /// Notes why the node at an address must not be used, and returns that failure.
+    fn refuse(&mut self, address: &str, Failed(failure, why): Failed) -> Failed {
+        let why = format!("{address}: {why}");
+        self.stranger = Some(why.clone());
+        Failed(failure, why)
     }
 }
 
@@ -271,7 +285,8 @@ impl KvClient {
                 | Local::Role
                 | Local::Time
                 | Local::RaftStatus
-                | Local::RaftMembers,
+                | Local::RaftMembers
+                | Local::RaftCluster,
             ) => self.ask(words, Scope::Home, until),
             Parsed::Program(program) if program.only_reads() => self.ask(words, Scope::Home, until),
             Parsed::Program(_) => refuse(
@@ -422,11 +437,8 @@ impl KvClient {
                 format!("{address}: unexpected reply to RAFT.STATUS: is this a raft-kv node?");
             return Err(Failed(Failure::NotDone, why));
         };
-        if let Err(Failed(failure, why)) = self.home.admit(&node, &self.options) {
-            let why = format!("{address}: {why}");
-            self.home.stranger = Some(why.clone());
-            return Err(Failed(failure, why));
-        }
+        let admitted = self.home.admit(&node, &self.options);
+        admitted.map_err(|failed| self.home.refuse(address, failed))?;
         self.is_cluster_fixed = node.is_fixed();
         self.cluster = Some(node.cluster_id);
         Ok(())
@@ -478,7 +490,7 @@ impl KvClient {
         }
     }
 
-    fn connect(&self, address: &str, patience: Duration) -> Result<Link, Failed> {
+    fn connect(&mut self, address: &str, patience: Duration) -> Result<Link, Failed> {
         let failed = |why: String| Failed(Failure::NotDone, format!("{address}: {why}"));
         let within = TimeLimit::strict(patience);
         let link = Link::connect_within(address, self.options.tls_ca.as_deref(), within);
@@ -486,6 +498,24 @@ impl KvClient {
         let Some(password) = &self.options.password else {
             return Ok(link);
         };
+        if self.home.cluster.is_some() && !self.options.follows_recovery {
+            match link.call(&["RAFT.CLUSTER"], patience) {
+                Ok(Reply::Bulk(found)) if found == ClusterId::NONE.to_string() => {
+                    return Err(failed(
+                        "NOTMEMBER the node is in no cluster yet".to_string(),
+                    ));
+                }
+                Ok(Reply::Bulk(found)) => {
+                    let found = String::from_utf8_lossy(&found);
+                    let checked = self.home.check(&found, &self.options);
+                    checked.map_err(|failed| self.home.refuse(address, failed))?;
+                }
+                Ok(Reply::Error(error)) if error == FULL => return Err(failed(error)),
+                // Release 0.1 lacks the command.
+                Ok(_) => {}
+                Err(error) => return Err(failed(error.to_string())),
+            }
+        }
         match link.call(&[&b"AUTH"[..], &password.first()], patience) {
             Ok(Reply::Error(error)) if error == FULL => Err(failed(error)),
             // A server without a password refuses AUTH; that is no reason to fail.

@@ -7,6 +7,8 @@ use std::process::Stdio;
 use crate::support::{
     Client, Cluster, Value, eventually, free_port, newest_segment, raft_kv, run, set, wait_for_log,
 };
+use raft_threaded::Password;
+use raft_threaded::kv::{KvClient, KvClientOptions};
 use rustix::process::Signal;
 
 fn serve(data: &str, peer: u16, client: u16) -> Vec<String> {
@@ -430,6 +432,36 @@ fn a_password_can_be_rotated_without_a_restart() {
     assert_eq!(accepts("new"), Some(true));
 }
 
+/// Regression: the client noticed the other cluster only after that had got its password.
+#[test]
+fn a_kv_client_sends_no_password_to_another_cluster() {
+    let start = |password: &str, port: Option<u16>| {
+        let mut cluster = Cluster::new(1);
+        let file = cluster.folder.path().join("password");
+        std::fs::write(&file, password).unwrap();
+        let node = &mut cluster.nodes[0];
+        node.flags = vec![format!("--require-pass-file={}", file.display())];
+        node.client = port.unwrap_or(node.client);
+        node.start();
+        cluster
+    };
+    let mut own = start("sesame", None);
+    let mut client = KvClient::new(KvClientOptions {
+        password: Some(Password::from_secret("sesame").unwrap()),
+        ..KvClientOptions::new([own.nodes[0].to()])
+    });
+    client.call(&["GET", "a"]).unwrap();
+    own.nodes[0].stop();
+
+    // It would answer the password with `WRONGPASS`.
+    let other = start("another", Some(own.nodes[0].client));
+    let error = client.call(&["GET", "a"]).unwrap_err().to_string();
+    assert!(error.contains("found one of cluster"), "{error}");
+    drop(other);
+    own.nodes[0].start();
+    client.call(&["GET", "a"]).unwrap();
+}
+
 /// Regression: connections that had logged in with a leaked password kept all rights for ever.
 #[test]
 fn a_removed_password_ends_its_connections() {
@@ -450,6 +482,11 @@ fn a_removed_password_ends_its_connections() {
         client
     };
     let mut blocked = connect(&["AUTH leaked"]);
+    // Only a leader blocks.
+    eventually("a leader", || {
+        let reply = blocked.call(&["SET", "a", "0"]).unwrap();
+        (reply == Value::ok()).then_some(())
+    });
     blocked.send(b"WAIT 5 0\r\n").unwrap();
     let ended = [
         blocked,

@@ -82,6 +82,7 @@ pub(crate) enum Local {
     Role,
     RaftStatus,
     RaftMembers,
+    RaftCluster,
     Multi,
     Discard,
     Unwatch,
@@ -122,6 +123,7 @@ impl Local {
             | Self::Role
             | Self::RaftStatus
             | Self::RaftMembers
+            | Self::RaftCluster
             | Self::Multi
             | Self::Discard
             | Self::Unwatch

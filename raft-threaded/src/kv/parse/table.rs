@@ -111,6 +111,7 @@ const TABLE: &[Spec] = &[
     local("ROLE", 1, |_| Local::Role),
     local("RAFT.STATUS", 1, |_| Local::RaftStatus),
     local("RAFT.MEMBERS", 1, |_| Local::RaftMembers),
+    local("RAFT.CLUSTER", 1, |_| Local::RaftCluster),
     admin_op("RAFT.INIT", -2, admin::init),
     admin_op("RAFT.ATTACH", -2, admin::attach),
     admin_op("RAFT.DETACH", -2, admin::change_each),

@@ -16,6 +16,7 @@ use super::reserve::Place;
 use crate::net::listener::accept;
 use crate::net::socket_options::prepare_client;
 use crate::runtime::front::FRONT_TOKENS;
+use crate::types::status::ServerStatus;
 
 /// The maximum number of clients accepted in a call. Clients that reconnect at once could keep it going forever.
 const ACCEPTS_MAX: usize = 256;
@@ -23,6 +24,11 @@ const ACCEPTS_MAX: usize = 256;
 const REFUSED_QUIET: Span = Span::from_millis(10_000);
 /// The number of tokens for connections: all after that of the listener. It is a power of two.
 const TOKENS: usize = usize::MAX - FRONT_TOKENS;
+
+/// Whether a node that has just started can serve clients, or has no leader to wait for.
+pub(super) fn is_in_order(status: &ServerStatus) -> bool {
+    status.leader.is_some() || status.standing != "member"
+}
 
 impl RespFront {
     pub(super) fn accept(&mut self, registry: &Registry) {

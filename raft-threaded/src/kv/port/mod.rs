@@ -79,11 +79,6 @@ pub(super) const FULL: &str = "ERR max number of clients reached";
 /// receive errors as if the whole cluster were down. A single node elects itself within half a second.
 const LEADER_WAIT_MAX: Span = Span::from_millis(1_000);
 
-/// Whether a node that has just started can serve clients, or has no leader to wait for.
-fn is_in_order(status: &ServerStatus) -> bool {
-    status.leader.is_some() || status.standing != "member"
-}
-
 /// Renews the versions in transactions, so that only the writes still in the log can conflict.
 fn renew_watched(requests: &mut Requests, store: &KvStore) {
     for (_, request) in requests {
@@ -336,6 +331,7 @@ impl RespFront {
         let may_set_name = matches!(local, Local::Client(_) | Local::Hello(_));
         let node = NodeView {
             access: &self.access,
+            cluster: self.cluster,
             refuses_long_name: may_set_name && self.is_short_of_memory(),
             clients: self.clients(),
             commands: self.commands,
@@ -473,7 +469,7 @@ impl Front<KvStore> for RespFront {
     ) {
         self.due.now = clock::now();
         self.slow.now = self.due.now;
-        let is_over = |until| self.due.now >= until || is_in_order(&status());
+        let is_over = |until| self.due.now >= until || accept::is_in_order(&status());
         if self.leader_wait_until.is_some_and(is_over) {
             self.leader_wait_until = None;
             self.accept_again = true;

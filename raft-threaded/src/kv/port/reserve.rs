@@ -11,7 +11,7 @@ use raft_core::{Span, Time};
 use super::connection::Connection;
 use super::{FULL, RespFront};
 use crate::base::clock;
-use crate::kv::parse::Local::{Auth, Client, Hello, Quit, RaftMembers, RaftStatus};
+use crate::kv::parse::Local::{Auth, Client, Hello, Quit, RaftCluster, RaftMembers, RaftStatus};
 use crate::kv::parse::Parsed;
 use crate::kv::parse::table::is;
 use crate::kv::resp::Reply;
@@ -51,7 +51,10 @@ impl Place {
             )
         };
         // Libraries begin each connection with these.
-        let is_greeting = matches!(parsed, Parsed::Local(Auth(_) | Hello(_) | Client(_) | Quit));
+        let is_greeting = matches!(
+            parsed,
+            Parsed::Local(Auth(_) | Hello(_) | Client(_) | Quit | RaftCluster)
+        );
         match self {
             Self::Regular => Some(self),
             Self::Stranger(_) | Self::Operator if is_operators => Some(Self::Operator),

@@ -8,6 +8,7 @@ mod troubles;
 pub(crate) mod wait;
 
 use bytes::Bytes;
+use raft_core::ClusterId;
 
 use self::info::{Facts, RAFT_KV_VERSION};
 pub(super) use self::introspection::describe_named;
@@ -24,6 +25,7 @@ use crate::types::status::ServerStatus;
 /// The state of the node and its clients that replies need.
 pub(crate) struct NodeView<'a> {
     pub(crate) access: &'a Access,
+    pub(crate) cluster: ClusterId,
     pub(crate) clients: usize,
     /// Whether the memory of the process does not allow a long name for the connection.
     pub(crate) refuses_long_name: bool,
@@ -73,6 +75,7 @@ pub(crate) fn answer(local: &Local, connection: &mut Connection, node: &NodeView
         Local::Time => commands::time(),
         Local::Info(sections) => info::info(sections, node),
         Local::Role => info::role_reply(&(node.status)()),
+        Local::RaftCluster => Reply::text(node.cluster.to_string()),
         Local::RaftMembers => admin::members(&(node.status)()),
         Local::RaftStatus => match troubles::status_json(&(node.status)(), node.refuses_sessions) {
             Ok(json) => Reply::text(json),

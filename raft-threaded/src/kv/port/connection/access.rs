@@ -1,7 +1,7 @@
 //! Which commands a client may send: its permissions, and the database that it selected.
 //!
-//! Invariant: before a client has sent the password, it receives no information except `NOAUTH`, and can occupy little
-//! memory.
+//! Invariant: before a client has sent the password, it receives no information except `NOAUTH`
+//! and the id of the cluster, and can occupy little memory.
 
 use crate::kv::parse::{Local, Parsed};
 use crate::kv::resp::{Limits, Reply};
@@ -88,7 +88,7 @@ impl Permission {
     pub(crate) fn check(self, parsed: &Parsed) -> Result<(), String> {
         match (self, parsed) {
             (Self::Trusted, _)
-            | (_, Parsed::Local(Local::Auth(_) | Local::Hello(_) | Local::Quit | Local::Reset)) => {
+            | (_, Parsed::Local(Local::Auth(_) | Local::Hello(_) | Local::Quit | Local::Reset | Local::RaftCluster)) => {
                 Ok(())
             }
             (Self::Unauthenticated, _) => Err("NOAUTH Authentication required.".to_string()),
