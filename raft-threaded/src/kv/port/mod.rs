@@ -14,6 +14,7 @@ mod options;
 mod programs;
 mod quota;
 mod reserve;
+mod revocation;
 mod timekeeper;
 mod turn_budget;
 
@@ -44,6 +45,7 @@ pub use self::options::ClientLimits;
 use self::programs::{Programs, View};
 use self::quota::Quota;
 use self::reserve::{Place, SILENT_GRACE};
+use self::revocation::PasswordCheck;
 use self::timekeeper::Timekeeper;
 use self::turn_budget::{TIME_MAX, TurnBudget};
 use crate::base::clock::{self, span};
@@ -77,11 +79,6 @@ pub(super) const FULL: &str = "ERR max number of clients reached";
 /// receive errors as if the whole cluster were down. A single node elects itself within half a second.
 const LEADER_WAIT_MAX: Span = Span::from_millis(1_000);
 
-/// Whether a node that has just started can serve clients, or has no leader to wait for.
-fn is_in_order(status: &ServerStatus) -> bool {
-    status.leader.is_some() || status.standing != "member"
-}
-
 /// Renews the versions in transactions, so that only the writes still in the log can conflict.
 fn renew_watched(requests: &mut Requests, store: &KvStore) {
     for (_, request) in requests {
@@ -97,6 +94,7 @@ pub(super) struct RespFront {
     listener: Listener,
     security: Security,
     access: Access,
+    password_check: PasswordCheck,
     clients_max: usize,
     /// Clients may be waiting to be accepted: the last attempt ended early, or clients were held back after the start.
     accept_again: bool,
@@ -171,6 +169,7 @@ impl RespFront {
             listener,
             security: Security::default(),
             access,
+            password_check: PasswordCheck::default(),
             clients_max,
             accept_again: false,
             accept_failed: false,
@@ -287,21 +286,6 @@ impl RespFront {
         store.renew(watched.take(keys_max));
     }
 
-    /// Closes the connections if the node has left its cluster by `solo`, so that no client changes
-    /// its cluster unnoticed. Those that wait for an order stay, because one has asked for it.
-    fn note_cluster(&mut self, cluster: ClusterId) {
-        let former = core::mem::replace(&mut self.cluster, cluster);
-        if former == cluster || former == ClusterId::NONE {
-            return;
-        }
-        for (token, connection) in &mut self.connections {
-            if !connection.is_waiting_for(Waiting::Admin) {
-                connection.kill(false);
-                self.due.note(*token, connection);
-            }
-        }
-    }
-
     /// Finds out what connections with new replies can do next.
     fn look_at_replied(&mut self) {
         let mut replied = core::mem::take(&mut self.due.replied);
@@ -347,6 +331,7 @@ impl RespFront {
         let may_set_name = matches!(local, Local::Client(_) | Local::Hello(_));
         let node = NodeView {
             access: &self.access,
+            cluster: self.cluster,
             refuses_long_name: may_set_name && self.is_short_of_memory(),
             clients: self.clients(),
             commands: self.commands,
@@ -484,11 +469,12 @@ impl Front<KvStore> for RespFront {
     ) {
         self.due.now = clock::now();
         self.slow.now = self.due.now;
-        let is_over = |until| self.due.now >= until || is_in_order(&status());
+        let is_over = |until| self.due.now >= until || accept::is_in_order(&status());
         if self.leader_wait_until.is_some_and(is_over) {
             self.leader_wait_until = None;
             self.accept_again = true;
         }
+        self.check_passwords();
         self.look_at_replied();
         self.serve_ready(ids, status, requests);
         if let Some(store) = store {
@@ -650,6 +636,7 @@ impl Front<KvStore> for RespFront {
         let deadlines = [
             self.leader_wait_until,
             self.reserve.first().map(|_| self.due.now + SILENT_GRACE),
+            self.next_password_check(),
             self.waits.next_deadline(),
             self.programs.next_deadline(),
             self.quota.next_deadline(),

@@ -8,6 +8,7 @@ mod troubles;
 pub(crate) mod wait;
 
 use bytes::Bytes;
+use raft_core::ClusterId;
 
 use self::info::{Facts, RAFT_KV_VERSION};
 pub(super) use self::introspection::describe_named;
@@ -24,6 +25,7 @@ use crate::types::status::ServerStatus;
 /// The state of the node and its clients that replies need.
 pub(crate) struct NodeView<'a> {
     pub(crate) access: &'a Access,
+    pub(crate) cluster: ClusterId,
     pub(crate) clients: usize,
     /// Whether the memory of the process does not allow a long name for the connection.
     pub(crate) refuses_long_name: bool,
@@ -73,6 +75,7 @@ pub(crate) fn answer(local: &Local, connection: &mut Connection, node: &NodeView
         Local::Time => commands::time(),
         Local::Info(sections) => info::info(sections, node),
         Local::Role => info::role_reply(&(node.status)()),
+        Local::RaftCluster => Reply::text(node.cluster.to_string()),
         Local::RaftMembers => admin::members(&(node.status)()),
         Local::RaftStatus => match troubles::status_json(&(node.status)(), node.refuses_sessions) {
             Ok(json) => Reply::text(json),
@@ -86,14 +89,15 @@ fn auth(
     connection: &mut Connection,
     access: &Access,
 ) -> Result<Reply, String> {
-    let permission = connection.permission();
-    let shown = match arguments {
-        [password] => access.authenticate(None, password, permission),
-        [name, password] => access.authenticate(Some(name), password, permission),
-        _ => Err(table::syntax()),
+    let (name, password) = match arguments {
+        [password] => (None, password),
+        [name, password] => (Some(&name[..]), password),
+        _ => return Err(table::syntax()),
     };
+    let shown = access.authenticate(name, password, connection.permission());
     let permission = shown.inspect_err(|error| connection.complaint = wrong_password(error))?;
     connection.set_permission(permission);
+    connection.keep_password(password, access);
     Ok(Reply::OK)
 }
 
@@ -119,6 +123,7 @@ fn hello(
         Some(_) => return Err("NOPROTO unsupported protocol version".to_string()),
     };
     let mut permission = connection.permission();
+    let mut new_password = None;
     let mut new_name = None;
     while let Some(option) = rest.next() {
         match rest.next() {
@@ -127,6 +132,7 @@ fn hello(
                 let shown = node.access.authenticate(Some(name), password, permission);
                 permission =
                     shown.inspect_err(|error| connection.complaint = wrong_password(error))?;
+                new_password = Some(password);
             }
             Some(name) if is(option, "SETNAME") => new_name = Some(name),
             _ => return Err("ERR syntax error in HELLO".to_string()),
@@ -139,6 +145,9 @@ fn hello(
         set_name(name, connection, node)?;
     }
     connection.set_permission(permission);
+    if let Some(password) = new_password {
+        connection.keep_password(password, node.access);
+    }
     connection.protocol = protocol;
     let version = if protocol == Protocol::Resp3 { 3 } else { 2 };
     let fields = [
