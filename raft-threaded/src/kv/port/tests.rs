@@ -341,6 +341,7 @@ fn local_clients_need_the_password_for_administration_also_in_reserved_places() 
         let mut port = TestPort::with_access(Access {
             password: Some(Password::from_secret("sesame").unwrap()),
             open_orders: true,
+            ..Access::default()
         });
         port.front.clients_max = clients_max;
         let orders = "raft.detach 1\r\nraft.status\r\nclient list\r\nclient kill id 1\r\n";
