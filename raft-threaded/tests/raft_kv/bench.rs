@@ -3,7 +3,7 @@
 use std::io::{BufRead, BufReader, Write};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
 
-use crate::support::{Client, Cluster, Ran, Value, free_port, run};
+use crate::support::{Client, Cluster, Ran, Value, free_port, raft_kv, run};
 use serde_json::Value as Json;
 
 /// Returns the report of a successful run.
@@ -138,6 +138,25 @@ fn closed_connections_are_reopened_and_their_requests_count_as_lost() {
     assert_eq!(report["answered"], 8, "{report}");
     assert_eq!(report["lost"], 2, "{report}");
     assert_eq!(report["reconnects"], 2, "{report}");
+}
+
+/// Regression: after a restart of a node, the rest of the load failed with `NOAUTH`.
+#[test]
+fn a_reopened_connection_sends_the_password_again() {
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+    let to = listener.local_addr().unwrap().to_string();
+    let load = ["--clients", "1", "--requests", "2", "--reads", "0"];
+    let mut bench = raft_kv();
+    bench.args(["bench", "--to", &to]).args(load);
+    let mut bench = bench.env("REDISCLI_AUTH", "sesame").spawn().unwrap();
+    for _ in 0..2 {
+        let mut stream = BufReader::new(listener.accept().unwrap().0);
+        let first: Vec<String> = (&mut stream).lines().take(5).map(Result::unwrap).collect();
+        assert_eq!(first, ["*2", "$4", "AUTH", "$6", "sesame"]);
+        stream.get_mut().write_all(b"+OK\r\n").unwrap();
+        assert!(take_request(&mut stream));
+    }
+    bench.wait().unwrap();
 }
 
 #[test]

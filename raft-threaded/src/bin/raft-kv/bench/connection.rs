@@ -2,21 +2,24 @@
 
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind, Read, Write};
-use std::net::SocketAddr;
+use std::sync::mpsc::{self, Receiver, TryRecvError};
+use std::thread;
 
 use mio::net::TcpStream;
 use mio::{Interest, Registry, Token};
+use raft_threaded::resp::connect;
 
 use super::replies::Replies;
 use super::requests::Kind;
+use crate::request::{CONNECT_TIMEOUT, send_password};
 
 /// The maximum number of unsent bytes; no further request is encoded beyond it.
 const OUT_BYTES_MAX: usize = 64 << 10;
 /// The shortest and the longest wait before a reconnect; each wait is twice the previous one.
 const BACK_OFF_MIN: u64 = 50_000_000;
 const BACK_OFF_MAX: u64 = 1_000_000_000;
-/// The time limit for connecting, in nanoseconds.
-const CONNECT_TIMEOUT_NANOS: u64 = 3_000_000_000;
+/// The interval at which the thread of a reconnect is asked for its result.
+const RESULT_INTERVAL: u64 = 2_000_000;
 
 /// A request without an answer.
 #[derive(Clone, Copy, Debug)]
@@ -29,8 +32,8 @@ pub(super) struct Sent {
 #[derive(Debug)]
 enum State {
     Open(TcpStream),
-    /// Connecting, until this deadline.
-    Opening(TcpStream, u64),
+    /// Another thread connects, and is asked for its result at this time.
+    Opening(Receiver<std::net::TcpStream>, u64),
     /// Waiting to reconnect at this time.
     Closed(u64),
 }
@@ -38,7 +41,8 @@ enum State {
 /// A connection to one server that reconnects automatically. All times are nanoseconds since the start of the load.
 #[derive(Debug)]
 pub(super) struct Connection {
-    pub(super) address: SocketAddr,
+    /// The server as the user has named it. Each reconnect looks the name up again.
+    pub(super) server: String,
     token: Token,
     state: State,
     /// Requests without an answer, in the order in which they were sent.
@@ -55,19 +59,15 @@ pub(super) struct Connection {
 impl Connection {
     /// Wraps an open connection.
     pub(super) fn new(
+        server: String,
         stream: std::net::TcpStream,
         token: Token,
         registry: &Registry,
     ) -> io::Result<Self> {
-        let address = stream.peer_addr()?;
-        stream.set_nodelay(true)?;
-        stream.set_nonblocking(true)?;
-        let mut stream = TcpStream::from_std(stream);
-        registry.register(&mut stream, token, Interest::READABLE | Interest::WRITABLE)?;
         Ok(Self {
-            address,
+            server,
             token,
-            state: State::Open(stream),
+            state: State::Open(register(stream, token, registry)?),
             sent: VecDeque::new(),
             replies: Replies::default(),
             out: Vec::new(),
@@ -133,7 +133,7 @@ impl Connection {
         self.out.clear();
     }
 
-    /// Returns the time of the next reconnect or timeout; none for an open connection.
+    /// Returns the time of the next step of a reconnect; none for an open connection.
     pub(super) fn deadline(&self) -> Option<u64> {
         match self.state {
             State::Open(_) => None,
@@ -141,54 +141,49 @@ impl Connection {
         }
     }
 
-    /// Starts a reconnect that is due, or gives up one that took too long.
-    pub(super) fn meet_deadline(&mut self, now: u64, registry: &Registry) {
-        match self.state {
-            State::Closed(again) if again <= now => {
-                let interest = Interest::READABLE | Interest::WRITABLE;
-                let stream = TcpStream::connect(self.address).and_then(|mut stream| {
-                    registry.register(&mut stream, self.token, interest)?;
-                    Ok(stream)
-                });
-                match stream {
-                    Ok(stream) => self.state = State::Opening(stream, now + CONNECT_TIMEOUT_NANOS),
+    /// Starts a reconnect that is due, or takes its result. Returns whether the connection is open.
+    pub(super) fn reopen(&mut self, now: u64, registry: &Registry) -> bool {
+        match &mut self.state {
+            State::Closed(again) if *again <= now => {
+                self.state = State::Opening(reconnect(self.server.clone()), now + RESULT_INTERVAL);
+            }
+            State::Opening(result, ask_at) if *ask_at <= now => match result.try_recv() {
+                Ok(stream) => match register(stream, self.token, registry) {
+                    Ok(stream) => self.state = State::Open(stream),
                     Err(_) => self.close(now),
-                }
-            }
-            State::Opening(_, until) if until <= now => self.close(now),
-            State::Open(_) | State::Opening(..) | State::Closed(_) => {}
-        }
-    }
-
-    /// Handles an event while connecting; returns whether the connection is open.
-    pub(super) fn finish_opening(&mut self, now: u64) -> bool {
-        match std::mem::replace(&mut self.state, State::Closed(now)) {
-            State::Opening(stream, until) => match is_connected(&stream) {
-                Ok(true) => self.state = State::Open(stream),
-                Ok(false) => self.state = State::Opening(stream, until),
-                Err(_) => self.close(now),
+                },
+                Err(TryRecvError::Empty) => *ask_at = now + RESULT_INTERVAL,
+                Err(TryRecvError::Disconnected) => self.close(now),
             },
-            state @ (State::Open(_) | State::Closed(_)) => {
-                self.state = state;
-                return false;
-            }
+            State::Open(_) | State::Opening(..) | State::Closed(_) => {}
         }
         self.is_open()
     }
 }
 
-fn is_connected(stream: &TcpStream) -> io::Result<bool> {
-    if let Some(error) = stream.take_error()? {
-        return Err(error);
-    }
-    match stream.peer_addr() {
-        Ok(_) => {
-            stream.set_nodelay(true)?;
-            Ok(true)
+/// Connects and logs in on another thread, because both block. After a failure, also of the
+/// thread's start, the channel ends without a stream.
+fn reconnect(server: String) -> Receiver<std::net::TcpStream> {
+    let (opened, result) = mpsc::channel();
+    let _ = thread::Builder::new().spawn(move || {
+        if let Ok(stream) = connect(&server, CONNECT_TIMEOUT)
+            && send_password(&stream).is_ok()
+        {
+            let _ = opened.send(stream);
         }
-        Err(error) if error.kind() == ErrorKind::NotConnected => Ok(false),
-        Err(error) => Err(error),
-    }
+    });
+    result
+}
+
+fn register(
+    stream: std::net::TcpStream,
+    token: Token,
+    registry: &Registry,
+) -> io::Result<TcpStream> {
+    stream.set_nonblocking(true)?;
+    let mut stream = TcpStream::from_std(stream);
+    registry.register(&mut stream, token, Interest::READABLE | Interest::WRITABLE)?;
+    Ok(stream)
 }
 
 /// Returns the wait after this many consecutive failures, in nanoseconds.

@@ -48,15 +48,17 @@ impl Load {
         let poll = Poll::new()?;
         let timer = Timer::new(&poll, TIMER)?;
         let mut connections = Vec::with_capacity(plan.clients);
-        // Resolve each name only once.
-        let mut found = plan.servers();
+        let servers = plan.servers();
+        // Resolve each name only once for the first connections.
+        let mut found = servers.clone();
         for client in 0..plan.clients {
             let server = client % found.len();
             let stream = connect(&found[server], CONNECT_TIMEOUT)
                 .map_err(|error| no_connection(plan, client, &error))?;
             found[server] = stream.peer_addr()?.to_string();
             send_password(&stream)?;
-            let connection = Connection::new(stream, Token(client), poll.registry())?;
+            let name = servers[server].clone();
+            let connection = Connection::new(name, stream, Token(client), poll.registry())?;
             connections.push(connection);
         }
         Ok(Self {
@@ -184,14 +186,6 @@ impl Load {
             return Ok(());
         }
         let client = event.token().0;
-        if !self.connections[client].is_open() {
-            let now = self.meter.now();
-            if !self.connections[client].finish_opening(now) {
-                return Ok(());
-            }
-            self.down.remove(&client);
-            self.meter.tally.reconnects += 1;
-        }
         if event.is_readable() || event.is_read_closed() || event.is_error() {
             self.receive(client, event.is_read_closed())?;
         }
@@ -217,7 +211,7 @@ impl Load {
     fn take_replies(&mut self, client: usize, bytes: usize) -> Result<(), Failure> {
         let now = self.meter.now();
         let connection = &mut self.connections[client];
-        let address = connection.address;
+        let address = &connection.server;
         let mut input = &self.buffer[..bytes];
         loop {
             let outcome = connection.replies.next(&mut input);
@@ -255,9 +249,10 @@ impl Load {
             return;
         }
         let now = self.meter.now();
-        for client in &self.down {
-            self.connections[*client].meet_deadline(now, self.poll.registry());
-        }
+        let registry = self.poll.registry();
+        // The poller reports each new stream as writable, and it then gets requests.
+        let is_open = |client: &usize| self.connections[*client].reopen(now, registry);
+        self.meter.tally.reconnects += self.down.extract_if(.., is_open).count() as u64;
     }
 }
 
