@@ -35,6 +35,9 @@ jobs:
       - uses: actions/setup-node@v4
         with:
           node-version: 26
+      # Kubernetes comes from conda-forge.
+      - if: matrix.section == 'kubernetes'
+        uses: mamba-org/setup-micromamba@v2
       - run: rustup toolchain install stable --profile minimal --component clippy,rustfmt
       # In the user namespace of a test, root has no privileges on the folders of other users.
       - run: chmod o+x "$HOME"
