@@ -19,6 +19,14 @@ fn deploy(file: &str) -> PathBuf {
 #[test]
 fn the_example_settings_file_is_accepted() {
     let config = deploy("node.toml");
+    let folder = tempfile::tempdir().unwrap();
+    let secret = folder.path().join("secret");
+    let password = folder.path().join("password");
+    done(&[
+        "secret",
+        secret.to_str().unwrap(),
+        password.to_str().unwrap(),
+    ]);
     let ran = raft_kv()
         .args([
             "serve",
@@ -31,11 +39,25 @@ fn the_example_settings_file_is_accepted() {
             "--config",
         ])
         .arg(config)
+        .arg("--secret-file")
+        .arg(secret)
+        .arg("--require-pass-file")
+        .arg(password)
         .output()
         .unwrap();
     let said = String::from_utf8_lossy(&ran.stderr);
     assert!(said.contains("/nonexistent/node"), "{said}");
     assert_eq!(ran.status.code(), Some(1), "{said}");
+}
+
+/// With the tag of an earlier release, machines would keep running the image that they have.
+#[test]
+fn the_image_is_tagged_with_this_version() {
+    let image = format!(" localhost/raft-kv:{}", env!("CARGO_PKG_VERSION"));
+    for file in ["Containerfile", "kubernetes.yaml"] {
+        let text = fs::read_to_string(deploy(file)).unwrap();
+        assert!(text.contains(&image), "{file} does not name{image}");
+    }
 }
 
 /// Returns the words of a text that consist of these characters and begin with `prefix`.
@@ -117,9 +139,9 @@ impl Pod {
         let mut command = start(&self.host, &self.volume);
         command
             .arg("--stop-with-stdin")
-            .arg(format!("--client-addr=127.0.0.1:{}", self.client))
-            .arg(format!("--peer-addr=127.0.0.1:{}", self.peer))
-            .arg(format!("--metrics-addr=127.0.0.1:{}", self.metrics))
+            .env("CLIENT_ADDR", format!("127.0.0.1:{}", self.client))
+            .env("PEER_ADDR", format!("127.0.0.1:{}", self.peer))
+            .env("METRICS_ADDR", format!("127.0.0.1:{}", self.metrics))
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
             .stderr(Stdio::null());
