@@ -226,7 +226,7 @@ impl Programs {
             room: view.room,
             calls,
             limits,
-            time: self.job_time(queue),
+            time: self.fixed_job_time.unwrap_or_else(|| self.job_time(queue)),
         };
         let running = Running {
             queue,

@@ -156,6 +156,8 @@ pub(super) struct Programs {
     /// The time that the last transaction took, and when one that has just ended was proposed.
     commit_time: Span,
     ended_since: Option<Time>,
+    /// Set by tests that must not depend on the speed of the machine.
+    fixed_job_time: Option<Span>,
     /// The transactions to propose next.
     proposals: Vec<(Group, KvCommand)>,
     /// The confirmations to ask for next.

@@ -243,6 +243,7 @@ impl Leader {
 #[test]
 fn each_pair_of_kinds_keeps_its_order_and_shares_its_commits() {
     let mut leader = Leader::new();
+    leader.front.programs.fixed_job_time = Some(clock::span(TEST_TIMEOUT));
     let kinds = [SHARING, WAITING].concat();
     // At the short size, each kind is followed by every fifth one.
     let stride = sized(5, 1);
@@ -254,7 +255,7 @@ fn each_pair_of_kinds_keeps_its_order_and_shares_its_commits() {
             let one_by_one = commands.split(';').flat_map(|one| leader.pipeline(one).0);
             let expected = Vec::from_iter(one_by_one);
             let shares = SHARING.contains(first) && SHARING.contains(second);
-            // A busy machine can end a job early, which only adds round trips.
+            // On a busy machine, a script can count as long, which only adds round trips.
             let mut attempts = (0..20).map(|_| {
                 leader.pipeline("SET k 1");
                 let (replies, round_trips) = leader.pipeline(&commands);
