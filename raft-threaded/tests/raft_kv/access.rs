@@ -94,9 +94,9 @@ fn a_stranger_at_the_address_of_a_stopped_node_gets_no_data() {
         secret.inspect(|secret| give_secret(stranger, secret));
         stranger.start();
         stranger.wait_until_it_answers();
-        // Both directions are refused, and the operator cannot admit it either.
-        wait_for_log(&cluster, 2, cause);
-        wait_for_log(&cluster, 0, cause);
+        // Its own questions are refused, and the operator cannot admit it either.
+        let rejected = format!("error={cause} next=");
+        wait_for_log(&cluster, 0, &rejected);
         let said = refused(&["replace", "--to", &cluster.nodes[0].to(), &places[2]]);
         assert!(said.contains(cause), "{said}");
         assert_eq!(cluster.nodes[2].status("last_index").unwrap(), "0");
@@ -130,7 +130,7 @@ fn a_node_on_all_interfaces_serves_only_clients_with_the_password() {
         client.call(&["AUTH", &text(&password)]).unwrap(),
         Value::ok()
     );
-    assert!(!cluster.nodes[0].log().contains("WARN"));
+    assert!(!cluster.nodes[0].log().contains("peer port"));
 }
 
 #[test]

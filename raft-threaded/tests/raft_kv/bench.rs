@@ -2,6 +2,7 @@
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
+use std::process::Stdio;
 
 use crate::support::{Client, Cluster, Ran, Value, free_port, raft_kv, run};
 use serde_json::Value as Json;
@@ -148,6 +149,7 @@ fn a_reopened_connection_sends_the_password_again() {
     let load = ["--clients", "1", "--requests", "2", "--reads", "0"];
     let mut bench = raft_kv();
     bench.args(["bench", "--to", &to]).args(load);
+    bench.stdout(Stdio::null()).stderr(Stdio::null());
     let mut bench = bench.env("REDISCLI_AUTH", "sesame").spawn().unwrap();
     for _ in 0..2 {
         let mut stream = BufReader::new(listener.accept().unwrap().0);
