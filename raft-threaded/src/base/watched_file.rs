@@ -106,7 +106,6 @@ impl<S: Source> Reloaded<S> {
     }
 
     /// Returns how often the value was replaced.
-    #[cfg(feature = "raft-kv")]
     pub(crate) fn changes(&self) -> u64 {
         self.changes.load(Ordering::SeqCst)
     }

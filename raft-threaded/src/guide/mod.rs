@@ -10,6 +10,7 @@
 /// [finalizing]: ../../../raft_core/guide/compatibility/index.html#finalizing-an-upgrade
 /// [lock]: crate::guide::operations#the-lock-of-a-data-folder
 /// [room]: crate::guide::operations#room-for-data
+/// [secure]: crate::guide::procedures#secure-a-running-cluster
 /// [upgrading]: ../../../raft_core/guide/compatibility/index.html#upgrading
 #[doc = ""]
 #[doc = include_str!("../../CHANGELOG.md")]
@@ -98,6 +99,7 @@ pub mod commands {}
 /// [counter]: crate::guide::examples::counter
 /// [different-data-on-the-nodes]: crate::guide::operations#different-data-on-the-nodes
 /// [failures]: crate::guide::failures
+/// [encryption]: crate::guide::operations#encryption
 /// [forming]: ../../../raft_core/guide/forming/index.html
 /// [host-transports]: crate::guide::hosts#custom-transports
 /// [http]: crate::guide::examples::http
@@ -141,6 +143,7 @@ pub mod failures {}
 
 /// [a-full-disk]: ../../../raft_core/guide/shared_log_format/index.html#a-full-disk
 /// [benchmarks-hosts]: crate::guide::benchmarks_hosts
+/// [access]: crate::guide::embedding#access
 /// [custom-transports]: crate::guide::embedding#custom-transports
 /// [errors-of-the-disk]: ../../../raft_core/guide/shared_log_format/index.html#errors-of-the-disk
 #[doc = concat!("[host-threads]: data:image/svg+xml;base64,", include_str!("host-threads.svg.base64"))]
@@ -194,6 +197,7 @@ pub mod incidents {}
 /// [lost-disk]: crate::guide::procedures#replace-a-lost-disk
 /// [move]: crate::guide::procedures#move-a-node
 /// [renew]: crate::guide::procedures#renew-a-certificate
+/// [secret]: crate::guide::operations#the-secret
 /// [repair]: crate::guide::operations#repair
 /// [requirements]: crate::guide::operations#requirements
 /// [salvage]: crate::guide::procedures#salvage-damaged-logs
@@ -231,9 +235,11 @@ pub mod monitoring {}
 #[doc = include_str!("../../docs/operating-hosts.md")]
 pub mod operating_hosts {}
 
+/// [access]: crate::guide::raft_kv#access-control
 /// [administration]: crate::guide::embedding#administration
 /// [all-addresses]: ../../../raft_core/guide/forming/index.html#change-all-addresses
 /// [authority]: crate::guide::procedures#replace-the-authority
+/// [change-secret]: crate::guide::procedures#change-the-secret
 /// [delete]: crate::guide::procedures#delete-data-when-there-is-no-room
 /// [encrypt]: crate::guide::procedures#turn-on-encryption
 /// [full-disk]: crate::guide::procedures#free-a-full-disk
@@ -247,6 +253,7 @@ pub mod operating_hosts {}
 /// [reserve]: ../../../raft_core/guide/log_format/index.html#a-full-disk
 /// [restore]: crate::guide::backups#restore-a-backup
 /// [salvage]: crate::guide::procedures#salvage-damaged-logs
+/// [secure]: crate::guide::procedures#secure-a-running-cluster
 /// [space]: ../../../raft_core/guide/log_format/index.html#disk-space
 /// [wrong-data]: crate::guide::procedures#replace-a-node-with-wrong-data
 /// [large-states]: ../../../raft_core/guide/snapshots/index.html#large-states
@@ -254,6 +261,7 @@ pub mod operating_hosts {}
 #[doc = include_str!("../../docs/operations.md")]
 pub mod operations {}
 
+/// [change-the-secret]: crate::guide::procedures#change-the-secret
 /// [change-the-password]: crate::guide::procedures#change-the-password
 /// [forming]: ../../../raft_core/guide/forming/index.html
 /// [move-a-node]: crate::guide::procedures#move-a-node
@@ -323,10 +331,10 @@ pub mod procedures {}
 #[doc = include_str!("../../docs/raft-kv.md")]
 pub mod raft_kv {}
 
+/// [access]: crate::guide::embedding#access
 /// [async-programs]: crate::guide::embedding#async-programs
 /// [calls-that-hang]: crate::guide::failures#calls-that-hang
 /// [client-handles]: crate::guide::choosing#client-handles
-/// [encryption]: crate::guide::operations#encryption
 /// [hosts]: crate::guide::hosts
 /// [watching]: crate::guide::watching
 /// [your-clients]: ../../../raft_sim/guide/programs/index.html#your-clients

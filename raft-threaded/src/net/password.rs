@@ -92,7 +92,6 @@ impl Password {
     }
 
     /// Returns how often the valid passwords were replaced.
-    #[cfg(feature = "raft-kv")]
     pub(crate) fn changes(&self) -> u64 {
         match &self.0 {
             Passwords::Given(_) => 0,
