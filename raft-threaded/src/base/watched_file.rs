@@ -100,6 +100,10 @@ where
 }
 
 impl<S: Source> Reloaded<S> {
+    pub(crate) const fn source(&self) -> &S {
+        &self.source
+    }
+
     /// Returns the latest valid value.
     pub(crate) fn get(&self) -> S::Value {
         lock(&self.value).clone()

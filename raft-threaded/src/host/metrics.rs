@@ -13,7 +13,7 @@ use raft_core::replica::StateMachine;
 
 use super::Host;
 use crate::server::metrics::prometheus::{encode_expiries, encode_plain, encode_syncs};
-use crate::server::metrics::{Absent, Report, readiness::Reads, serve};
+use crate::server::metrics::{Report, readiness::Reads, serve};
 use crate::types::error::StartError;
 use crate::types::host_status::HostStatus;
 
@@ -35,10 +35,7 @@ impl<S: StateMachine<Command: Send, Query: Send, Reply: Send> + Send + 'static> 
 struct Metrics(HostStatus);
 
 impl Report for Metrics {
-    const ABSENT: Absent = Absent {
-        text: "the host has stopped\n",
-        is_healthy: false,
-    };
+    const KIND: &str = "host";
 
     /// Returns the text for `/ready`, as an error if the host is not ready. A host is ready while any of its replicas serves
     /// clients, because one failed group must not keep them from all others. `troubled` counts the replicas with any trouble, and

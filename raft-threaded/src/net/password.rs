@@ -3,12 +3,13 @@
 use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use subtle::{Choice, ConstantTimeEq};
 use tracing::warn;
 
+use crate::base::mutex::lock;
 use crate::base::text::{number, read_text, trimmed};
 use crate::base::watched_file::{Reloaded, Source};
 
@@ -46,7 +47,11 @@ enum Passwords {
     File(Arc<Reloaded<PasswordFile>>),
 }
 
-struct PasswordFile(PathBuf);
+struct PasswordFile {
+    path: PathBuf,
+    /// The secrets of nodes that use this file, which no change may make a password.
+    secrets: Mutex<Vec<String>>,
+}
 
 impl Password {
     /// Returns a password of any bytes.
@@ -76,7 +81,10 @@ impl Password {
     ///
     /// If the file cannot be read, its first line is blank, or it holds settings, a key, or only comments (`# …`).
     pub fn from_file(file: impl Into<PathBuf>) -> Result<Self, PasswordError> {
-        let file = Reloaded::new(PasswordFile(file.into()))?;
+        let file = Reloaded::new(PasswordFile {
+            path: file.into(),
+            secrets: Mutex::default(),
+        })?;
         Ok(Self(Passwords::File(file)))
     }
 
@@ -105,6 +113,17 @@ impl Password {
             Passwords::Given(_) => None,
             Passwords::File(file) => file.unused().map(|unused| unused.error),
         }
+    }
+
+    /// Keeps changes of the file from making a secret a password. Returns false if it is one already.
+    pub(crate) fn exclude(&self, secret: &str) -> bool {
+        if let Passwords::File(file) = &self.0 {
+            let mut secrets = lock(&file.source().secrets);
+            if !secrets.iter().any(|known| known == secret) {
+                secrets.push(secret.to_string());
+            }
+        }
+        !has_secret(&self.0.all(), secret)
     }
 
     /// Compares in constant time, so that the duration reveals nothing.
@@ -147,19 +166,19 @@ impl Source for PasswordFile {
     const NAME: &'static str = "passwords";
 
     fn files(&self) -> Vec<&Path> {
-        vec![&self.0]
+        vec![&self.path]
     }
 
     fn read(&self) -> Result<Arc<[Bytes]>, PasswordError> {
-        let file = || self.0.clone();
+        let file = || self.path.clone();
         let unreadable = |error| PasswordError::Unreadable {
             file: file(),
             error,
         };
         let invalid = |text: String| unreadable(io::Error::new(io::ErrorKind::InvalidData, text));
-        let text = read_text(&self.0).map_err(unreadable)?;
+        let text = read_text(&self.path).map_err(unreadable)?;
         let text = text.replace("\r\n", "\n");
-        let name = self.0.display();
+        let name = self.path.display();
         let mut passwords = Vec::new();
         for (number, line) in (1..).zip(text.split(['\r', '\n'])) {
             // `cat` leaves the byte-order mark of each file that it joins.
@@ -181,8 +200,18 @@ impl Source for PasswordFile {
         if passwords.is_empty() {
             return Err(invalid("it has only comments".to_string()));
         }
+        let secrets = lock(&self.secrets);
+        if secrets.iter().any(|secret| has_secret(&passwords, secret)) {
+            return Err(invalid("it has the secret of the nodes".to_string()));
+        }
         Ok(passwords.into())
     }
+}
+
+/// Returns whether one of the passwords is a secret in any of its spellings.
+fn has_secret(passwords: &[Bytes], secret: &str) -> bool {
+    let mut texts = passwords.iter().map(|password| password.trim_ascii());
+    texts.any(|text| text.eq_ignore_ascii_case(secret.as_bytes()))
 }
 
 /// Returns whether the first word of a line consists of the signs of comments, rules or merge conflicts.
@@ -225,6 +254,22 @@ mod tests {
             ));
         }
         assert!(Password::from_secret(" a ").unwrap().is(b" a "));
+    }
+
+    /// Regression: a running node took its secret for a new password, and did not start again.
+    #[test]
+    fn a_changed_file_with_the_secret_is_not_used() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(file.path(), "sesame").unwrap();
+        let password = Password::from_file(file.path()).unwrap();
+        assert!(password.exclude("c0ffee") && !password.exclude("SESAME"));
+        std::fs::write(file.path(), "other\nC0FFEE \n").unwrap();
+        let Passwords::File(watched) = &password.0 else {
+            panic!("expected a file");
+        };
+        watched.refresh();
+        assert!(password.is(b"sesame") && !password.is(b"C0FFEE "));
+        assert!(password.unused().unwrap().contains("has the secret"));
     }
 
     /// Regression: a node accepted only one password, so clients and nodes had to change it in the same moment.

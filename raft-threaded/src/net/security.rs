@@ -99,9 +99,9 @@ impl<'a> Credentials<'a> {
             trusts_network: self.trusts_network,
             peers: Arc::default(),
         };
-        if let Some(secret) = security.new_secret() {
+        if security.new_secret().is_some() {
             warn!(
-                round = ?secret.round,
+                round = security.secret_round(),
                 "peers without the new secret are accepted until the round that requires it"
             );
         }
@@ -138,13 +138,13 @@ pub(crate) fn check_client_port(
     Err(StartError::OpenClientPort { address })
 }
 
-/// Refuses a password with which a client could act as a node.
+/// Refuses a password with which a client could act as a node, now and after changes of its file.
 pub(crate) fn check_password(
     password: Option<&Password>,
     secret: Option<&Secret>,
 ) -> Result<(), StartError> {
     if let (Some(password), Some(secret)) = (password, secret)
-        && secret.texts().any(|text| password.is(text.as_bytes()))
+        && !secret.texts().all(|text| password.exclude(text))
     {
         return Err(StartError::SecretIsPassword);
     }
@@ -172,6 +172,15 @@ impl Security {
 
     pub(crate) const fn secret(&self) -> Option<&Secret> {
         self.secret.as_ref()
+    }
+
+    /// Returns the name of the round, if the node has a secret.
+    pub(crate) fn secret_round(&self) -> Option<&'static str> {
+        self.secret().map(|secret| match secret.round {
+            SecretRound::Accept => "accept",
+            SecretRound::Dial => "dial",
+            SecretRound::Require => "require",
+        })
     }
 
     /// Returns the status of the certificates, if there are any.

@@ -44,6 +44,7 @@ pub(crate) struct Measured {
     pub(crate) memory_bytes: Option<u64>,
     pub(crate) memory_limit_bytes: Option<u64>,
     pub(crate) certificates: Option<CertificateStatus>,
+    pub(crate) secret_round: Option<&'static str>,
     pub(crate) unused_passwords: Option<String>,
     /// The recordings of broken promises.
     pub(crate) recordings: Vec<String>,
@@ -97,6 +98,7 @@ impl Watch {
             memory_bytes: memory_bytes(),
             memory_limit_bytes: memory_limit_bytes(),
             certificates,
+            secret_round: self.security.secret_round(),
             unused_passwords: (self.unused_passwords)(),
             recordings: recordings
                 .iter()

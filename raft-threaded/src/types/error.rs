@@ -155,7 +155,8 @@ pub enum StartError {
     #[error(
         "any machine that reaches the port for peers, {address}, could read and change all data. Give all nodes the \
          same secret ({secret}) or certificates ({tls}), listen on 127.0.0.1, or declare the network trusted \
-         ({trust}). A cluster that runs without security needs that declaration until it requires a secret",
+         ({trust}). The rounds before a secret is required need the old secret, or that declaration if the cluster \
+         had none",
         secret = Advised::Secret,
         tls = Advised::Encrypt,
         trust = Advised::TrustNetwork

@@ -141,6 +141,8 @@ pub struct ServerStatus {
     pub memory_limit_bytes: Option<u64>,
     /// The certificates, checked within the last seconds; none without TLS.
     pub certificates: Option<CertificateStatus>,
+    /// The round of the peers' secret: `accept`, `dial` or `require`; none without a secret.
+    pub secret_round: Option<&'static str>,
     /// The reason why the changed password file is not used, if there is one. The previous passwords stay valid.
     pub unused_passwords: Option<String>,
     /// The recordings in the data folder, oldest first. The server saves one when it halts or panics, or when a disk or a

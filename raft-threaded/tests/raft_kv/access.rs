@@ -4,8 +4,8 @@ use std::fs;
 
 use crate::secrets::check_private;
 use crate::support::{
-    Authority, Client, Cluster, Node, SECRETS, Value, check, done, raft_kv, refused, set, shown,
-    wait_for_log,
+    Authority, Client, Cluster, Node, SECRETS, Value, check, done, eventually, raft_kv, refused,
+    set, shown, wait_for_log,
 };
 
 /// Regression: with the flags of the manual, any machine could read all keys and run `FLUSHALL`.
@@ -99,6 +99,10 @@ fn a_stranger_at_the_address_of_a_stopped_node_gets_no_data() {
         wait_for_log(&cluster, 0, &rejected);
         let said = refused(&["replace", "--to", &cluster.nodes[0].to(), &places[2]]);
         assert!(said.contains(cause), "{said}");
+        eventually("the cause in its status", || {
+            let why = cluster.nodes[2].status("no_leader")?;
+            why.contains(cause).then_some(())
+        });
         assert_eq!(cluster.nodes[2].status("last_index").unwrap(), "0");
     }
     check(&cluster, 0, "card");

@@ -9,8 +9,10 @@ use bytes::Bytes;
 
 use super::error::Failed;
 use super::link::Link;
+use super::task::Kind;
 use super::{Client, Stage, group_of};
 use crate::ClusterId;
+use crate::remote::format::calls::Call;
 use crate::remote::format::frame::put_frame;
 use crate::remote::format::messages::{Hello, Welcome};
 use crate::remote::link_id::LinkId;
@@ -45,9 +47,19 @@ impl Client {
             self.bind_host(Some(found))?;
         } else {
             self.check_server(id, found)?;
+            // It may belong to another deployment, and only an administrator has a use for it.
+            if found == ClusterId::NONE && !self.has_queued_order(id) {
+                return Err(Failed::broken("the node is in no cluster yet".into()));
+            }
         }
         self.send_hello(id, password);
         Ok(())
+    }
+
+    fn has_queued_order(&self, id: LinkId) -> bool {
+        let channels = self.links[&id].channels.values();
+        let mut queued = channels.flat_map(|channel| &channel.queue);
+        queued.any(|request| matches!(self.asks[request].kind, Kind::Call(Call::Order(..), _)))
     }
 
     /// Replaces a link to a server of format 1.5, which has taken the question for a hello. Its

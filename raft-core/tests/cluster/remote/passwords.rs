@@ -3,8 +3,8 @@
 use std::cell::Cell;
 
 use raft_core::remote::{
-    Absence, Access, Backend, Client, ClientInput, ClientOptions, ClientOutput, LinkError,
-    MemberList, Port, PortInput, PortOptions, PortOutput, Response, Task,
+    Absence, Access, AdminRequest, Backend, Client, ClientInput, ClientOptions, ClientOutput,
+    LinkError, MemberList, Port, PortInput, PortOptions, PortOutput, Response, Task,
 };
 use raft_core::replica::{EventLog, Position, WatchRefusal};
 use raft_core::{Bytes, ClusterId, GroupId, NodeId, Span, Time};
@@ -123,6 +123,10 @@ impl User {
 
     /// Makes a request, and then cuts the connection. Returns the text of the error, if any.
     fn visit(&mut self, node: Node) -> (Option<String>, Visit) {
+        self.visit_for(node, Task::position())
+    }
+
+    fn visit_for(&mut self, node: Node, task: Task) -> (Option<String>, Visit) {
         let mut options = PortOptions::new(NodeId(1));
         options.host_cluster = self.group.map(|_| node.cluster);
         let mut port = Port::new(options);
@@ -133,7 +137,7 @@ impl User {
         let mut visit = Visit::default();
         let mut link = None;
         let client = &mut self.client;
-        client.ask(self.now, self.group, Task::position(), TIMEOUT);
+        client.ask(self.now, self.group, task, TIMEOUT);
         loop {
             self.now = self.now + STEP;
             let now = self.now;
@@ -229,10 +233,13 @@ fn a_server_that_cannot_name_its_cluster_yet_gets_no_password() {
 
 /// An administrator has to reach a node that waits to be attached.
 #[test]
-fn a_server_without_a_cluster_gets_the_password_at_a_given_address() {
+fn a_server_without_a_cluster_gets_the_password_only_for_an_admin_request() {
     let [mut user, _] = User::both();
     user.check_served(Node::of(OWN), 1, 0);
-    assert!(user.visit(Node::of(ClusterId::NONE)).1.has_password);
+    let empty = Node::of(ClusterId::NONE);
+    user.check_withholds(empty, "the node is in no cluster yet");
+    let status = Task::order(None, AdminRequest::Status);
+    assert!(user.visit_for(empty, status).1.has_password);
 }
 
 /// Such a node counts each question as a refused client, which raises an alert.

@@ -56,7 +56,15 @@ pub(crate) enum FormationCall {
     /// Use this list from now on.
     Begin(PeerList, Completion<Result<(), PeersError>>),
     /// Continue with the reports of the listed nodes.
-    Answered(Vec<(NodeId, Vec<u8>)>),
+    Answered(Answers),
+}
+
+/// The result of one round of questions to the listed nodes.
+#[derive(Default)]
+pub(crate) struct Answers {
+    pub(crate) reports: Vec<(NodeId, Vec<u8>)>,
+    /// Why a node has not answered, if one has not.
+    pub(crate) failure: Option<String>,
 }
 
 /// A call, and the replica that it is for.

@@ -143,8 +143,9 @@ pub(crate) fn list<'a>(troubles: impl Iterator<Item = (NodeId, &'a str)>) -> Opt
     }
     let mut groups = Vec::from_iter(nodes);
     sort_by(&mut groups, |(_, one), (_, other)| one.cmp(other));
-    let sentence = |(trouble, nodes): (&str, Vec<NodeId>)| match trouble.strip_prefix("has ") {
-        Some(what) if nodes.len() > 1 => format!("{} have {what}", names(&nodes)),
+    let sentence = |(trouble, nodes): (&str, Vec<NodeId>)| match trouble.split_once(' ') {
+        Some(("has", rest)) if nodes.len() > 1 => format!("{} have {rest}", names(&nodes)),
+        Some(("is", rest)) if nodes.len() > 1 => format!("{} are {rest}", names(&nodes)),
         Some(_) | None => format!("{} {trouble}", names(&nodes)),
     };
     let parts: Vec<String> = groups.into_iter().map(sentence).collect();

@@ -67,9 +67,26 @@ pub(crate) struct Reporter {
     pub(crate) lost_snapshot: Option<LostSnapshot>,
     pub(crate) link_reports: LinkReports,
     /// The reason why a server with a list of peers had no cluster after its last round.
-    pub(crate) waiting_for: Option<Box<FormationWait>>,
+    pub(crate) waiting_for: Option<Box<Waiting>>,
     /// The listed nodes that belonged to another cluster in that round.
     pub(crate) in_other_clusters: Box<[NodeId]>,
+}
+
+/// The reason why a server with a list of peers has no cluster.
+#[derive(Debug, PartialEq)]
+pub(crate) struct Waiting {
+    pub(crate) wait: FormationWait,
+    /// Why the first silent node has not answered, if there is one.
+    pub(crate) failure: Option<String>,
+}
+
+impl std::fmt::Display for Waiting {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match &self.failure {
+            Some(failure) => write!(f, "{}; {failure}", self.wait),
+            None => self.wait.fmt(f),
+        }
+    }
 }
 
 impl Reporter {

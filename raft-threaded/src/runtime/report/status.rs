@@ -12,11 +12,11 @@ use raft_core::{
 };
 use tracing::warn;
 
-use super::Reporter;
 use super::diagnosis::{
     failures_tolerated, is_reachable, membership_change, troubles, why_no_leader,
 };
 use super::leader_changes::LeaderChanges;
+use super::{Reporter, Waiting};
 use crate::base::clock;
 use crate::runtime::front::Served;
 use crate::runtime::resources::Measured;
@@ -138,13 +138,18 @@ impl Reporter {
         self.outage.writes_fail().or(no_room).map(str::to_string)
     }
 
+    /// Returns what the node waits for, as long as it has no cluster.
+    fn waiting(&self, status: &Status<'_>) -> Option<&Waiting> {
+        let is_blank = status.identity.cluster == ClusterId::NONE;
+        self.waiting_for.as_deref().filter(|_| is_blank)
+    }
+
     /// Adds the reports that still apply to the status of a node.
     fn with_reports(&self, node: NodeStatus, status: &Status<'_>) -> NodeStatus {
         let lost_snapshot = self.lost_snapshot.as_ref();
         let lost_snapshot = lost_snapshot.filter(|lost| Some(lost.id) == status.snapshot);
-        let is_blank = status.identity.cluster == ClusterId::NONE;
         NodeStatus {
-            waiting_for: self.waiting_for.as_deref().filter(|_| is_blank).cloned(),
+            waiting_for: self.waiting(status).map(|waiting| waiting.wait.clone()),
             in_other_clusters: self.in_other_clusters.to_vec(),
             lost_snapshot: lost_snapshot.map(|lost| lost.error.to_string()),
             ..node
@@ -170,7 +175,7 @@ impl Reporter {
             disk_limit: measured.disk_limit.map(|limit| limit.to_string()),
             ..self.with_reports(replica.node, status)
         };
-        let waiting_for = node.waiting_for.as_ref().map(ToString::to_string);
+        let waiting_for = self.waiting(status).map(ToString::to_string);
         ServerStatus {
             node,
             id: status.identity.member.node.0,
@@ -228,6 +233,7 @@ impl Reporter {
             memory_bytes: measured.memory_bytes,
             memory_limit_bytes: measured.memory_limit_bytes,
             certificates: measured.certificates,
+            secret_round: measured.secret_round,
             unused_passwords: measured.unused_passwords,
             recordings: measured.recordings,
             version: env!("CARGO_PKG_VERSION"),

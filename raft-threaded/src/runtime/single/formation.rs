@@ -14,9 +14,10 @@ use super::Single;
 use crate::base::threads::spawn;
 use crate::runtime::front::Front;
 use crate::runtime::group::SendMachine;
-use crate::runtime::group::calls::{Call, CallOutlet, FormationCall};
+use crate::runtime::group::calls::{Answers, Call, CallOutlet, FormationCall};
 use crate::runtime::group::replies::{Completion, Waiter};
 use crate::runtime::main_loop::io::Io;
+use crate::runtime::report::Waiting;
 use crate::runtime::request::{AdminOp, MemberOp, Request};
 use crate::storage::snapshots::Work;
 use crate::transport::Inquiry;
@@ -55,7 +56,7 @@ impl<S: SendMachine, F: Front<S>> Single<S, F> {
     pub(super) fn on_formation_call(&mut self, io: &mut Io, call: FormationCall) {
         match call {
             FormationCall::Begin(list, done) => done.end(Ok(self.begin_formation(io, list))),
-            FormationCall::Answered(answers) => self.take_answers(io, &answers),
+            FormationCall::Answered(answers) => self.take_answers(io, answers),
         }
     }
 
@@ -110,19 +111,22 @@ impl<S: SendMachine, F: Front<S>> Single<S, F> {
             self.peers.stored.as_deref(),
         )?);
         self.follow_list(io);
-        self.report_wait();
+        self.report_wait(None);
         Ok(())
     }
 
     /// Puts the reason to wait into the status, and logs it if it is new.
-    fn report_wait(&mut self) {
+    fn report_wait(&mut self, failure: Option<String>) {
         let formation = self.peers.formation.as_ref();
         let wait = formation.and_then(|formation| formation.waiting_for(&self.replica.status()));
+        let wait = wait
+            .cloned()
+            .map(|wait| Box::new(Waiting { wait, failure }));
         let reported = &mut self.state.reporter.waiting_for;
-        if let Some(wait) = wait.filter(|_| wait != reported.as_deref()) {
+        if let Some(wait) = wait.as_ref().filter(|_| wait != *reported) {
             info!(%wait, "this node has no cluster yet");
         }
-        *reported = wait.cloned().map(Box::new);
+        *reported = wait;
     }
 
     /// Puts the nodes of other clusters into the status, and logs the new ones.
@@ -143,13 +147,13 @@ impl<S: SendMachine, F: Front<S>> Single<S, F> {
         }
     }
 
-    fn take_answers(&mut self, io: &mut Io, answers: &[(NodeId, Vec<u8>)]) {
+    fn take_answers(&mut self, io: &mut Io, answers: Answers) {
         if let Some(formation) = &mut self.peers.formation
-            && let Some(step) = formation.answered(io.now, &self.replica.status(), answers)
+            && let Some(step) = formation.answered(io.now, &self.replica.status(), &answers.reports)
         {
             self.take_formation_step(io, step);
         }
-        self.report_wait();
+        self.report_wait(answers.failure);
         self.report_other_clusters();
         self.publish_report(io);
     }
@@ -170,7 +174,7 @@ impl<S: SendMachine, F: Front<S>> Single<S, F> {
                 });
                 if let Err(error) = asking {
                     warn!(%error, "cannot start a thread to ask other nodes for their identity");
-                    self.take_answers(io, &[]);
+                    self.take_answers(io, Answers::default());
                 }
             }
             FormationStep::Store(record) => self.queue_snapshot_work(io, Work::Formation(record)),
@@ -199,21 +203,22 @@ struct Question {
 }
 
 impl Question {
-    fn ask(self, timeout: Duration) -> Option<(NodeId, Vec<u8>)> {
+    /// Returns the report of the node, if it has a list of peers, or why it has not answered.
+    fn ask(self, timeout: Duration) -> Result<Option<(NodeId, Vec<u8>)>, String> {
         let node = self.node;
         let address = self.address;
         match self.inquiry.report_of(&address, timeout) {
-            Ok(report) => report.map(|report| (node, report)),
+            Ok(report) => Ok(report.map(|report| (node, report))),
             Err(error) => {
                 debug!(node = node.0, %address, %error, "a listed node does not answer");
-                None
+                Err(format!("node {node} at {address}: {error}"))
             }
         }
     }
 }
 
 /// Asks each node on a thread of its own, so that a silent one does not age the other answers.
-fn ask_all(questions: Vec<Question>, timeout: Duration) -> Vec<(NodeId, Vec<u8>)> {
+fn ask_all(questions: Vec<Question>, timeout: Duration) -> Answers {
     thread::scope(|scope| {
         let ask = |question: Question| {
             let builder = thread::Builder::new().name("raft-asking".to_string());
@@ -222,9 +227,13 @@ fn ask_all(questions: Vec<Question>, timeout: Duration) -> Vec<(NodeId, Vec<u8>)
                 .ok()
         };
         let threads: Vec<_> = questions.into_iter().filter_map(ask).collect();
-        threads
-            .into_iter()
-            .filter_map(|thread| thread.join().ok()?)
-            .collect()
+        let mut answers = Answers::default();
+        for result in threads.into_iter().filter_map(|thread| thread.join().ok()) {
+            match result {
+                Ok(report) => answers.reports.extend(report),
+                Err(failure) => _ = answers.failure.get_or_insert(failure),
+            }
+        }
+        answers
     })
 }

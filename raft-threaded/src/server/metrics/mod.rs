@@ -86,6 +86,7 @@ pub(crate) fn serve<R: Report>(
 ) -> Result<SocketAddr, StartError> {
     let listener = listen(address, "metrics")?;
     let responder = Responder {
+        has_run: ask().is_some(),
         ask: Box::new(ask),
         reads,
         status: None,
@@ -100,18 +101,11 @@ pub(crate) fn serve<R: Report>(
 
 /// The status of a server or a host, with its metrics.
 pub(crate) trait Report: Collector + Clone {
-    /// The answer if there is no status.
-    const ABSENT: Absent;
+    /// "server" or "host".
+    const KIND: &str;
 
     /// Returns the text for `/ready`: an error if clients should go elsewhere.
     fn readiness(&self, reads: Option<&mut Reads>) -> Poll<Result<String, String>>;
-}
-
-/// The answer to all paths while there is no status.
-pub(crate) struct Absent {
-    pub(crate) text: &'static str,
-    /// Whether `/health` succeeds nevertheless.
-    pub(crate) is_healthy: bool,
 }
 
 /// A path that is served.
@@ -139,6 +133,8 @@ impl Endpoint {
 struct Responder<R> {
     ask: Box<dyn Fn() -> Option<R> + Send>,
     reads: Option<Reads>,
+    /// Whether `ask` has ever returned a status.
+    has_run: bool,
     /// The result of `ask`, which all requests of a round share. `None` until one needs it.
     #[expect(clippy::option_option, reason = "the result is an option")]
     status: Option<Option<R>>,
@@ -195,10 +191,16 @@ impl<R: Report> Responder<R> {
             return Poll::Ready(("404 Not Found", TEXT, why));
         };
         let Some(status) = self.status.get_or_insert_with(&self.ask) else {
-            let Absent { text, is_healthy } = R::ABSENT;
-            let is_well = is_healthy && endpoint == Endpoint::Health;
-            return Poll::Ready((if is_well { WELL } else { NOT_WELL }, TEXT, text.into()));
+            let (state, is_well) = if self.has_run {
+                ("has stopped", false)
+            } else {
+                // A restart would only interrupt the recovery of a long log.
+                ("has not started yet", endpoint == Endpoint::Health)
+            };
+            let text = format!("the {} {state}\n", R::KIND);
+            return Poll::Ready((if is_well { WELL } else { NOT_WELL }, TEXT, text));
         };
+        self.has_run = true;
 
         Poll::Ready(match endpoint {
             Endpoint::Metrics => {
@@ -215,11 +217,7 @@ impl<R: Report> Responder<R> {
 }
 
 impl Report for Metrics {
-    // `/health` succeeds: a restart would only interrupt the recovery of a long log.
-    const ABSENT: Absent = Absent {
-        text: "the server has not started yet\n",
-        is_healthy: true,
-    };
+    const KIND: &str = "server";
 
     fn readiness(&self, reads: Option<&mut Reads>) -> Poll<Result<String, String>> {
         let status = &self.0;

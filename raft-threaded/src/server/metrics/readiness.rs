@@ -138,7 +138,9 @@ fn explain(trouble: &HealthIssue, status: &ServerStatus) -> String {
 }
 
 fn why_new(status: &ServerStatus) -> String {
-    if let Some(wait) = &status.node.waiting_for {
+    if status.node.waiting_for.is_some()
+        && let Some(wait) = &status.no_leader
+    {
         return format!("the node has no cluster yet: {wait}");
     }
     if status.node.identity.cluster == ClusterId::NONE {

@@ -1,7 +1,7 @@
 //! The steps of the changelog for a cluster that runs without security.
 
 use super::{Load, compare, programs, released, wait_until_whole};
-use crate::support::{Cluster, RAFT_KV, done};
+use crate::support::{Cluster, RAFT_KV, done, eventually};
 
 const TRUST: &str = "--trusted-network";
 
@@ -43,6 +43,11 @@ fn an_open_cluster_is_upgraded_with_the_declaration_and_then_gets_a_secret() {
             node.start();
             wait_until_whole(&mut cluster);
             load.wait_for_progress(&mut cluster);
+        }
+        for node in &cluster.nodes {
+            eventually("the round in the status", || {
+                node.status("secret_round").filter(|shown| shown == round)
+            });
         }
     }
     load.stop(&cluster);

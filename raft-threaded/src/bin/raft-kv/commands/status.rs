@@ -164,6 +164,7 @@ fn details(status: &Value, now: u64) -> Vec<(&'static str, String)> {
     if let (Some(bytes), Some(limit)) = (number("data_bytes"), number("data_limit_bytes")) {
         rows.push(("data", format!("{} of {}", size(bytes), size(limit))));
     }
+    rows.extend(text("secret_round").map(|round| ("secret", format!("round {round}"))));
     rows.extend(certificates(status, now));
     let unused = text("unused_passwords");
     rows.extend(unused.map(|why| ("password", format!("the changed file is not used: {why}"))));

@@ -36,7 +36,7 @@ pub(super) fn check(words: impl IntoIterator<Item = OsString>) -> Result<(), Fai
         }
         check_values(&matches, id, PathBuf::eq)?;
         check_values(&matches, id, Round::eq)?;
-        check_values(&matches, id, is_same_listener)?;
+        check_values(&matches, id, is_covered)?;
     }
     Ok(())
 }
@@ -78,14 +78,11 @@ fn check_values<T: Clone + Send + Sync + 'static>(
     )))
 }
 
-/// Returns whether two addresses overlap. No server can listen on both, so the later one is an
-/// override. With any other pair, the user may expect two listeners.
-fn is_same_listener(one: &SocketAddr, other: &SocketAddr) -> bool {
+/// Returns whether a listener at the last address also gets all connections to an earlier one.
+fn is_covered(earlier: &SocketAddr, last: &SocketAddr) -> bool {
     // `[::]` also accepts IPv4, but 0.0.0.0 accepts no IPv6.
-    let covers = |wide: &SocketAddr, narrow: &SocketAddr| {
-        wide.ip().is_unspecified() && (wide.is_ipv6() || narrow.is_ipv4())
-    };
-    one == other || (one.port() == other.port() && (covers(one, other) || covers(other, one)))
+    let has_ip = last.ip().is_unspecified() && (last.is_ipv6() || earlier.is_ipv4());
+    earlier == last || (has_ip && earlier.port() == last.port())
 }
 
 #[cfg(test)]
@@ -114,6 +111,7 @@ mod tests {
             ("tls-key", "a", "b"),
             ("peer-addr", "10.0.0.1:7101", "127.0.0.1:7101"),
             ("client-addr", "0.0.0.0:6379", "0.0.0.0:6380"),
+            ("peer-addr", "[::]:7101", "0.0.0.0:7101"),
             ("metrics-addr", "0.0.0.0:9121", "[::1]:9121"),
         ] {
             let flags = format!("--{flag} {first} --{flag} {last} --{flag} {last}");
@@ -128,7 +126,6 @@ mod tests {
             "--trusted-network --trusted-network --id 1 --id node-1 --data a --data a/",
             "--heartbeat-ms 50 --heartbeat-ms 100 --log-format json --log-format text",
             "--client-addr 127.0.0.1:6379 --client-addr 0.0.0.0:6379",
-            "--peer-addr [::]:7101 --peer-addr 10.0.0.1:7101",
             "--peer-addr 0.0.0.0:7101 --peer-addr [::]:7101",
         ] {
             assert_eq!(refusal(flags), None, "{flags}");

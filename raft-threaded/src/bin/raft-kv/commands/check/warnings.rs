@@ -39,6 +39,11 @@ pub(super) fn of_node(status: &Value) -> Vec<String> {
         let text = "it refuses requests of sessions, which take too much of the quota: use fewer, or set serve --quota-mib";
         warnings.push(text.to_string());
     }
+    if let Some(round @ ("accept" | "dial")) = status["secret_round"].as_str() {
+        warnings.push(format!(
+            "it accepts peers without the new secret: the round is {round}, and the last one is require"
+        ));
+    }
     // A full disk is a problem, whose text has the limit.
     if status["disk"] != "full" {
         warnings.extend(status["disk_limit"].as_str().map(str::to_string));
