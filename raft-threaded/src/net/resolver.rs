@@ -2,14 +2,18 @@
 
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
+use std::path::Path;
 
 use dns_lookup::{AddrInfoHints, LookupErrorKind, SockType, getaddrinfo};
 use raft_core::Span;
 
 use crate::base::clock;
+use crate::base::text::read_text;
 
 /// Just below the shortest timeout that a resolver can have.
 const ANSWER_MAX: Span = Span::from_millis(900);
+/// The file in which glibc finds the order of its sources. Other systems lack it.
+const NAME_SERVICES: &str = "/etc/nsswitch.conf";
 
 /// The reason why a lookup has found no address.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -36,10 +40,15 @@ pub(super) fn resolve(name: &str) -> Result<Vec<SocketAddr>, LookupError> {
     let asked = clock::now();
     match getaddrinfo(Some(host), Some(port), Some(hints)) {
         Ok(found) => Ok(found.flatten().map(|found| found.sockaddr).collect()),
-        Err(error) if is_definite(error.kind(), clock::now() - asked) => {
-            Err(LookupError::NoSuchName(explain(error.into())))
+        Err(error) => {
+            let took = clock::now() - asked;
+            let services = read_text(Path::new(NAME_SERVICES)).unwrap_or_default();
+            if is_definite(error.kind(), took) && !hides_failures(&services) {
+                Err(LookupError::NoSuchName(explain(error.into())))
+            } else {
+                Err(LookupError::Failed(explain(error.into())))
+            }
         }
-        Err(error) => Err(LookupError::Failed(explain(error.into()))),
     }
 }
 
@@ -47,9 +56,21 @@ pub(super) fn resolve(name: &str) -> Result<Vec<SocketAddr>, LookupError> {
 ///
 /// glibc reports NXDOMAIN as `NoName`, and an answer without addresses as `NoData`. SERVFAIL, a
 /// refusal and silence are `Again`. But it reports only its last attempt: a timeout becomes `NoName`
-/// if a later search domain or source, such as `myhostname`, lacks the name.
+/// if a later search domain lacks the name.
 fn is_definite(kind: LookupErrorKind, took: Span) -> bool {
     matches!(kind, LookupErrorKind::NoName | LookupErrorKind::NoData) && took < ANSWER_MAX
+}
+
+/// Returns whether the text of [`NAME_SERVICES`] has a source of host names after `dns`. glibc then
+/// reports every failure of the name server as `NoName`, because that source lacks the name.
+fn hides_failures(services: &str) -> bool {
+    let mut lines = services.lines().map(str::trim_start);
+    let Some(hosts) = lines.find_map(|line| line.strip_prefix("hosts:")) else {
+        return false;
+    };
+    let sources = hosts.split_once('#').map_or(hosts, |(sources, _)| sources);
+    let mut sources = sources.split_whitespace();
+    sources.any(|source| source == "dns") && sources.next().is_some()
 }
 
 #[cfg(test)]
@@ -68,6 +89,23 @@ mod tests {
         ] {
             let found = is_definite(kind, Span::from_millis(millis));
             assert_eq!(found, expected, "{kind:?} after {millis} ms");
+        }
+    }
+
+    /// Regression: with `myhostname` after `dns`, nodes forgot their peers when the name server
+    /// failed, and the cluster stopped at the next loss of its connections.
+    #[test]
+    fn a_source_after_dns_hides_the_failures_of_the_name_server() {
+        for (services, expected) in [
+            ("passwd: files\nhosts:      files dns myhostname\n", true),
+            ("# hosts: files dns\nhosts: dns files", true),
+            ("hosts: files dns\nnetworks: dns files", false),
+            ("hosts: files dns # myhostname", false),
+            ("hosts: myhostname resolve [!UNAVAIL=return] dns", false),
+            ("hosts: files", false),
+            ("", false),
+        ] {
+            assert_eq!(hides_failures(services), expected, "{services}");
         }
     }
 }
