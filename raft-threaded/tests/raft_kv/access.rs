@@ -50,6 +50,10 @@ fn a_start_that_would_admit_strangers_fails_and_names_the_ways_out() {
     }
     let listed = "--require-pass-file password --peers 1=127.0.0.1:1,2=127.0.0.1:2";
     check(listed, &["--secret-file", "--trusted-network"]);
+    for round in ["accept", "dial"] {
+        let flags = format!("{listed} --secret-file secret --secret-round {round}");
+        check(&flags, &["--trusted-network"]);
+    }
     let shared = "--secret-file secret --require-pass-file secret";
     check(shared, &["use another password"]);
     check("--secret-file password", &["found other characters"]);

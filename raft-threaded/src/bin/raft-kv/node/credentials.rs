@@ -35,13 +35,18 @@ impl Settings {
     /// address of a stopped node would be made a voter, and serve all data without the password.
     pub(super) fn check_listed_peers(&self, peers: Option<&PeerList>) -> Result<(), Failure> {
         let lists_others = peers.is_some_and(|list| list.iter().count() > 1);
-        let is_protected = self.secret_file.is_some() || self.tls_ca.is_some();
+        // Until the last round, peers also connect in the old way.
+        let required_secret = match self.secret_round {
+            Some(Round::Accept | Round::Dial) => &self.old_secret_file,
+            Some(Round::Require) | None => &self.secret_file,
+        };
+        let is_protected = required_secret.is_some() || self.tls_ca.is_some();
         let is_open = lists_others && !is_protected && !self.trusted_network;
         if is_open && self.require_pass_file.is_some() {
             return Err(not_understood(
                 "the password would protect nothing: any process at an address in --peers can \
                  become a node. Give all nodes the same --secret-file, which `raft-kv secret FILE` \
-                 creates, or add --trusted-network",
+                 creates, or add --trusted-network until they require it",
             ));
         }
         Ok(())
