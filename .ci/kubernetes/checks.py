@@ -270,6 +270,16 @@ def data_stays_private_after_restarts(cluster: Cluster) -> None:
         require(folder.stat().st_mode & 0o077 == 0, f"a private data folder in {name}")
 
 
+def the_manifest_replaces_a_rolling_update(cluster: Cluster) -> None:
+    """Regression: the API server refused the manifest for a cluster of release 0.1.2."""
+    path = f"/apis/apps/v1/namespaces/{cluster.namespace}/statefulsets/raft-kv"
+    default = {"type": "RollingUpdate", "rollingUpdate": {"partition": 0}}
+    cluster.api.request("PATCH", path, {"spec": {"updateStrategy": default}})
+    cluster.type("kubectl apply -f kubernetes.yaml")
+    strategy = cluster.api.request("GET", path)["spec"]["updateStrategy"]
+    require(strategy == {"type": "OnDelete"}, f"the strategy OnDelete, found {strategy}")
+
+
 def the_secret_changes_in_three_rounds(cluster: Cluster) -> None:
     added = {"stringData": {"next": secrets.token_hex(32)}}
     cluster.api.request("PATCH", f"{cluster.path}/secrets/raft-kv-peers", added)
@@ -322,6 +332,8 @@ def check_all(program: Path, deploy: Path, work: Path) -> None:
                 data_stays_private_after_restarts,
                 a_pod_with_another_secret_is_refused,
             )
+        if network is Network.IPV6_DISABLED:
+            check(cluster, the_manifest_replaces_a_rolling_update)
         if network is Network.IPV6_ONLY:
             check(cluster, the_secret_changes_in_three_rounds)
         cluster.type("kubectl scale statefulset/raft-kv --replicas 0")

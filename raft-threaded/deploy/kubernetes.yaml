@@ -64,8 +64,8 @@ spec:
   # No pod is ready until the cluster has formed, which needs all of them.
   podManagementPolicy: Parallel
   # A rolling update ignores the disruption budget. With `Parallel`, it deletes a healthy pod while
-  # another is down, and the quorum is lost.
-  updateStrategy: {type: OnDelete}
+  # another is down, and the quorum is lost. `null` removes the default that an earlier manifest got.
+  updateStrategy: {type: OnDelete, rollingUpdate: null}
   selector: {matchLabels: {app: raft-kv}}
   template:
     metadata:
