@@ -14,6 +14,9 @@
 #   kubectl apply -f kubernetes.yaml
 #   ./restart-pods.sh
 #
+# While two or more pods are unready, the disruption budget refuses their eviction, and the script
+# waits. Apply the corrected file, and remove all unready pods with `kubectl delete pod`.
+#
 # For more nodes, extend --peers, apply that change, and then raise `replicas`. To change the
 # secret, add the new one to raft-kv-peers under another key. Then apply the three rounds of
 # docs/procedures.md, with the flags --secret-file, --old-secret-file and --secret-round.
