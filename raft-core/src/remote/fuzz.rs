@@ -178,9 +178,10 @@ impl Pair {
                 self.port.handle(self.now, PortInput::Closed(self.far));
                 self.near = link;
                 self.far = self.port.accept(self.now);
-                // The password is empty: `Idle` accepts any.
+                // `Idle` accepts any password. With one, the client first asks for the cluster.
+                let password = Bytes::from_static(b"any");
                 self.client
-                    .handle(self.now, ClientInput::Connected(link, Bytes::new()));
+                    .handle(self.now, ClientInput::Connected(link, password));
             }
             if matches!(output, ClientOutput::Done(..)) {
                 self.open_requests -= 1;

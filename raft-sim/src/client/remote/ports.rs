@@ -107,9 +107,16 @@ fn published(
     })
 }
 
+/// With a password, a client asks each server for its cluster before it sends the hello.
+const PASSWORD: Bytes = Bytes::from_static(b"simulated");
+
 impl Backend for Replicas<'_> {
-    fn access(&self, _: &[u8]) -> Access {
-        Access::Admin
+    fn access(&self, password: &[u8]) -> Access {
+        if password == PASSWORD {
+            Access::Admin
+        } else {
+            Access::Denied
+        }
     }
 
     fn roster(&mut self, group: Option<GroupId>) -> Result<Option<MemberList>, Absence> {
@@ -291,7 +298,7 @@ impl RemoteSite {
                 link.far = FarEnd::Open(process.port.accept(now));
                 self.clients[link.client]
                     .client
-                    .handle(now, ClientInput::Connected(near, Bytes::new()));
+                    .handle(now, ClientInput::Connected(near, PASSWORD));
             } else if !server.is_silent {
                 link.far = FarEnd::Closed;
             }
