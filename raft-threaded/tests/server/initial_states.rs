@@ -6,8 +6,8 @@ use std::collections::HashMap;
 use std::path::Path;
 use std::time::Duration;
 
-use raft_core::replica::{Applied, Described, Simple, SimpleMachine};
-use raft_core::{ClusterId, GroupId, PeerList};
+use raft_core::replica::{Applied, Described, RequestError, SessionId, Simple, SimpleMachine};
+use raft_core::{ClusterId, EntryId, GroupId, Index, PeerList, Term};
 use raft_threaded::{
     ClientError, Host, HostOptions, ImportOptions, InitialMember, Joiner, MemberRole, Server,
     import, init, init_host, init_if_empty, init_joiner,
@@ -325,4 +325,22 @@ fn a_snapshot_replaces_the_data_of_a_joiner_only_if_the_cluster_began_with_it() 
 
     let (other, _attaching) = join(&seats[2], 1_000);
     assert_refused(other);
+}
+
+/// The entry was taken for the hash of initial data, and every member halted at it, at each start.
+#[test]
+fn a_client_cannot_end_the_session_that_stands_for_initial_data() {
+    let folder = tempfile::tempdir().unwrap();
+    let (_, nodes) = cluster(folder.path(), [0; 3]);
+    elect(&nodes[0]);
+    let session = SessionId(EntryId {
+        term: Term(1),
+        index: Index(u64::MAX),
+    });
+    for node in &nodes {
+        assert_eq!(read(node), 0);
+        let expired = ClientError::Request(RequestError::SessionExpired);
+        assert_eq!(node.client().end_session(session), Err(expired));
+    }
+    assert_eq!(nodes.each_ref().map(read), [0; 3]);
 }

@@ -41,8 +41,15 @@ fn mark_in(entry: &Entry) -> Option<EntryId> {
     let Payload::Command(command) = &entry.payload else {
         return None;
     };
-    let SessionId(mark) = SessionId::of_ending(command)?;
-    (mark.index.0 >= TAG).then_some(mark)
+    let session = SessionId::of_ending(command)?;
+    session.is_initial_mark().then_some(session.0)
+}
+
+impl SessionId {
+    /// Returns whether the end of this session would be taken for a mark. No client may request it.
+    pub(crate) const fn is_initial_mark(self) -> bool {
+        self.0.index.0 >= TAG
+    }
 }
 
 impl<S: StateMachine> Replica<S> {

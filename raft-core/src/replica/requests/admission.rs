@@ -136,7 +136,7 @@ impl<S: StateMachine> Replica<S> {
     /// program, or a release that forwards the bytes of an input without any check.
     fn admits_forwarded(&self, request: &Bytes) -> bool {
         let Ok(decoded) = ReplicatedRequest::decode(request) else {
-            return SessionId::of_ending(request).is_some()
+            return SessionId::of_ending(request).is_some_and(|session| !session.is_initial_mark())
                 || SessionId::of_beginning(EntryId::ZERO, request).is_some();
         };
         let Some(command) = decoded.command() else {

@@ -107,16 +107,21 @@ impl<S: StateMachine> Replica<S> {
     }
 
     /// Ends a session that its client no longer needs, and frees its replies. A later [`Replica::drain`] returns
-    /// [`Output::Registered`] or an error. The request can be repeated.
+    /// [`Output::Registered`] or an error. The request can be repeated. An id that no session can
+    /// have may be refused with [`RequestError::SessionExpired`].
     ///
     /// In a cluster of an earlier release that has not enabled this kind of entry yet, the call returns
     /// `false` and has no output, and the session ends after `Options::session_timeout`.
     pub fn end_session(&mut self, at: Time, request: RequestId, session: SessionId) -> bool {
         let is_agreed = self.agreed.versions.records >= SESSION_ENDS;
         if is_agreed && self.takes_id(request) {
-            self.session_requests
-                .insert(request, SessionRequest::End(session));
-            self.propose_encoded(at, request, session.to_ending(), Bound::Nowhere);
+            if session.is_initial_mark() {
+                self.refuse(at, request, RequestError::SessionExpired);
+            } else {
+                self.session_requests
+                    .insert(request, SessionRequest::End(session));
+                self.propose_encoded(at, request, session.to_ending(), Bound::Nowhere);
+            }
         }
         is_agreed
     }
