@@ -344,3 +344,67 @@ fn a_client_cannot_end_the_session_that_stands_for_initial_data() {
     }
     assert_eq!(nodes.each_ref().map(read), [0; 3]);
 }
+
+/// The next version of the program, with a further field whose default is not zero.
+struct WithLimit {
+    counters: Counters,
+    limit: u64,
+}
+
+impl SimpleMachine for WithLimit {
+    type Command = u64;
+    type Query = ();
+    type Reply = u64;
+    type Image = (Vec<(u64, u64)>, u64);
+
+    fn apply(&mut self, entry: Applied<u64>) -> u64 {
+        self.counters.apply(entry)
+    }
+
+    fn query(&self, (): &()) -> u64 {
+        self.counters.query(&())
+    }
+
+    fn image(&self) -> Self::Image {
+        (self.counters.image(), self.limit)
+    }
+
+    fn restore(&mut self, (counters, limit): Self::Image) {
+        self.counters.restore(counters);
+        self.limit = limit;
+    }
+}
+
+/// The first upgraded member of a cluster with a short log became the leader, and logged its own
+/// hash as that of the cluster's start. The other members halted at it.
+#[test]
+fn an_upgraded_leader_does_not_state_how_its_cluster_began() {
+    for begin in [cluster, formed] {
+        // A node that misses the founding gets a snapshot, which only its own program can read.
+        let (_folder, seats, nodes) = eventually("nodes without a snapshot", || {
+            let folder = tempfile::tempdir().unwrap();
+            let (seats, nodes) = begin(folder.path(), [0; 3]);
+            elect(&nodes[0]);
+            assert_eq!(nodes.each_ref().map(read), [0; 3]);
+            let has_snapshot = |node: &Node| node.status().unwrap().snapshot_id.is_some();
+            (!nodes.iter().any(has_snapshot)).then_some((folder, seats, nodes))
+        });
+        let [first, second, third] = nodes;
+        let mut session = first.client().session(PATIENCE);
+        session.propose(&Described(1)).unwrap();
+        drop((session, first));
+
+        let options = server_options(&seats[0].data, seats[0].address.parse().unwrap());
+        let machine = WithLimit {
+            counters: Counters(HashMap::new()),
+            limit: 100,
+        };
+        let upgraded = Server::start(options, Simple(machine)).unwrap();
+        let list = PeerList::new(seats.iter().map(|seat| (seat.node, &*seat.address)));
+        upgraded.set_peers(list).unwrap();
+        elect(&upgraded);
+        let mut session = upgraded.client().session(PATIENCE);
+        assert_eq!(session.propose(&Described(1)), Ok(2));
+        assert_eq!([read(&second), read(&third)], [2; 2]);
+    }
+}

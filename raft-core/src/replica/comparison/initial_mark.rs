@@ -21,8 +21,9 @@ const TAG: u64 = 0xFFFF_FFFF << 32;
 pub(super) enum MarkState {
     /// It checks the first one that it applies, and appends one if it leads with data.
     Awaited,
-    /// It has appended one, which need not be the first.
-    Appended,
+    /// It only checks: it has appended one, which need not be the first, or the cluster may have
+    /// begun with another state than its own.
+    CheckOnly,
     /// It has applied one, or its state does not build on the initial one.
     #[default]
     Passed,
@@ -64,7 +65,7 @@ impl<S: StateMachine> Replica<S> {
         {
             let mark = SessionId(mark_of::<S>(hash)).to_ending();
             if self.node.append_unasked(self.now, mark).is_some() {
-                self.initial.mark = MarkState::Appended;
+                self.initial.mark = MarkState::CheckOnly;
             }
         }
     }

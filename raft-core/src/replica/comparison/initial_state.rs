@@ -167,6 +167,17 @@ impl InitialState {
         }
     }
 
+    /// Notes that a peer is accepted although its program begins with another hash. If the cluster
+    /// has had a leader, it may have begun with that state, so a mark of this one could be false.
+    fn note_other_program(&mut self, last: Index) {
+        // Founders write the first entry themselves.
+        let is_founder = self.peers.as_ref().is_some_and(|peers| peers.may_be_blank);
+        let has_had_leader = last > Index(u64::from(is_founder));
+        if has_had_leader && self.mark == MarkState::Awaited {
+            self.mark = MarkState::CheckOnly;
+        }
+    }
+
     pub(super) fn hash(&self) -> Option<u64> {
         self.own.map(|own| own.hash)
     }
@@ -463,6 +474,9 @@ impl<S: StateMachine> Replica<S> {
         // The cluster may have begun with an import, and its first node with the machine that had the data.
         let other = other.filter(|other| !(is_joining && other.fingerprint.is_replaced));
         let is_equal = !other.is_some_and(|other| own.contradicts(other));
+        if is_equal && other.is_some_and(|other| other.fingerprint.hash != own.fingerprint.hash) {
+            self.initial.note_other_program(self.status().last.index);
+        }
         let peers = self.initial.peers.get_or_insert_default();
         let peer = peers.known.get_or_default(envelope.from.member);
         peer.compared = Some((envelope.boot, is_equal));
