@@ -6,8 +6,8 @@ use std::collections::HashMap;
 use std::path::Path;
 use std::time::Duration;
 
-use raft_core::replica::{Applied, Described, Simple, SimpleMachine};
-use raft_core::{ClusterId, GroupId, PeerList};
+use raft_core::replica::{Applied, Described, RequestError, SessionId, Simple, SimpleMachine};
+use raft_core::{ClusterId, EntryId, GroupId, Index, PeerList, Term};
 use raft_threaded::{
     ClientError, Host, HostOptions, ImportOptions, InitialMember, Joiner, MemberRole, Server,
     import, init, init_host, init_if_empty, init_joiner,
@@ -325,4 +325,86 @@ fn a_snapshot_replaces_the_data_of_a_joiner_only_if_the_cluster_began_with_it() 
 
     let (other, _attaching) = join(&seats[2], 1_000);
     assert_refused(other);
+}
+
+/// The entry was taken for the hash of initial data, and every member halted at it, at each start.
+#[test]
+fn a_client_cannot_end_the_session_that_stands_for_initial_data() {
+    let folder = tempfile::tempdir().unwrap();
+    let (_, nodes) = cluster(folder.path(), [0; 3]);
+    elect(&nodes[0]);
+    let session = SessionId(EntryId {
+        term: Term(1),
+        index: Index(u64::MAX),
+    });
+    for node in &nodes {
+        assert_eq!(read(node), 0);
+        let expired = ClientError::Request(RequestError::SessionExpired);
+        assert_eq!(node.client().end_session(session), Err(expired));
+    }
+    assert_eq!(nodes.each_ref().map(read), [0; 3]);
+}
+
+/// The next version of the program, with a further field whose default is not zero.
+struct WithLimit {
+    counters: Counters,
+    limit: u64,
+}
+
+impl SimpleMachine for WithLimit {
+    type Command = u64;
+    type Query = ();
+    type Reply = u64;
+    type Image = (Vec<(u64, u64)>, u64);
+
+    fn apply(&mut self, entry: Applied<u64>) -> u64 {
+        self.counters.apply(entry)
+    }
+
+    fn query(&self, (): &()) -> u64 {
+        self.counters.query(&())
+    }
+
+    fn image(&self) -> Self::Image {
+        (self.counters.image(), self.limit)
+    }
+
+    fn restore(&mut self, (counters, limit): Self::Image) {
+        self.counters.restore(counters);
+        self.limit = limit;
+    }
+}
+
+/// The first upgraded member of a cluster with a short log became the leader, and logged its own
+/// hash as that of the cluster's start. The other members halted at it.
+#[test]
+fn an_upgraded_leader_does_not_state_how_its_cluster_began() {
+    for begin in [cluster, formed] {
+        // A node that misses the founding gets a snapshot, which only its own program can read.
+        let (_folder, seats, nodes) = eventually("nodes without a snapshot", || {
+            let folder = tempfile::tempdir().unwrap();
+            let (seats, nodes) = begin(folder.path(), [0; 3]);
+            elect(&nodes[0]);
+            assert_eq!(nodes.each_ref().map(read), [0; 3]);
+            let has_snapshot = |node: &Node| node.status().unwrap().snapshot_id.is_some();
+            (!nodes.iter().any(has_snapshot)).then_some((folder, seats, nodes))
+        });
+        let [first, second, third] = nodes;
+        let mut session = first.client().session(PATIENCE);
+        session.propose(&Described(1)).unwrap();
+        drop((session, first));
+
+        let options = server_options(&seats[0].data, seats[0].address.parse().unwrap());
+        let machine = WithLimit {
+            counters: Counters(HashMap::new()),
+            limit: 100,
+        };
+        let upgraded = Server::start(options, Simple(machine)).unwrap();
+        let list = PeerList::new(seats.iter().map(|seat| (seat.node, &*seat.address)));
+        upgraded.set_peers(list).unwrap();
+        elect(&upgraded);
+        let mut session = upgraded.client().session(PATIENCE);
+        assert_eq!(session.propose(&Described(1)), Ok(2));
+        assert_eq!([read(&second), read(&third)], [2; 2]);
+    }
 }

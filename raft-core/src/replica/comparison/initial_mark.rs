@@ -21,8 +21,9 @@ const TAG: u64 = 0xFFFF_FFFF << 32;
 pub(super) enum MarkState {
     /// It checks the first one that it applies, and appends one if it leads with data.
     Awaited,
-    /// It has appended one, which need not be the first.
-    Appended,
+    /// It only checks: it has appended one, which need not be the first, or the cluster may have
+    /// begun with another state than its own.
+    CheckOnly,
     /// It has applied one, or its state does not build on the initial one.
     #[default]
     Passed,
@@ -41,8 +42,15 @@ fn mark_in(entry: &Entry) -> Option<EntryId> {
     let Payload::Command(command) = &entry.payload else {
         return None;
     };
-    let SessionId(mark) = SessionId::of_ending(command)?;
-    (mark.index.0 >= TAG).then_some(mark)
+    let session = SessionId::of_ending(command)?;
+    session.is_initial_mark().then_some(session.0)
+}
+
+impl SessionId {
+    /// Returns whether the end of this session would be taken for a mark. No client may request it.
+    pub(crate) const fn is_initial_mark(self) -> bool {
+        self.0.index.0 >= TAG
+    }
 }
 
 impl<S: StateMachine> Replica<S> {
@@ -57,7 +65,7 @@ impl<S: StateMachine> Replica<S> {
         {
             let mark = SessionId(mark_of::<S>(hash)).to_ending();
             if self.node.append_unasked(self.now, mark).is_some() {
-                self.initial.mark = MarkState::Appended;
+                self.initial.mark = MarkState::CheckOnly;
             }
         }
     }
