@@ -134,7 +134,11 @@ impl RemoteSite {
             .iter()
             .flat_map(|node| self.slow_queries(*node, call.group));
         let waits_for_query = slow_queries.any(|query| query.job.query == Some(call.number));
+        // A backup stays with its cluster, which may be at an address that does not answer.
+        let seeks_its_cluster = now < self.clients[call.client].disconnected
+            && matches!(call.kind, Kind::Backup(_, Some((position, _))) if position.cluster != world.cluster_id());
         lacks_nodes
+            || seeks_its_cluster
             || waits_for_query
             || self.mishaps.replaced == now
             || self.clients[call.client].is_stranded

@@ -13,6 +13,13 @@ fn clients_and_ports_pass_all_checks() {
     ClientSimulation::new(mixed_load).check(0..8);
 }
 
+/// Regression: the check expected an end of this backup. Its cluster was replaced, and one address
+/// is silent, so the client cannot know that the cluster is gone.
+#[test]
+fn a_backup_waits_for_a_silent_address_that_may_have_its_cluster() {
+    ClientSimulation::new(mixed_load).check(2_926..2_927);
+}
+
 #[test]
 fn a_command_that_is_repeated_after_any_error_is_found_and_shrunk() {
     let simulation = ClientSimulation::new(|environment: &Environment| {
