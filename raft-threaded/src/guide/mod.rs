@@ -9,6 +9,7 @@
 /// [core]: ../../../raft_core/guide/changelog/index.html
 /// [finalizing]: ../../../raft_core/guide/compatibility/index.html#finalizing-an-upgrade
 /// [lock]: crate::guide::operations#the-lock-of-a-data-folder
+/// [names]: crate::guide::remote_clients#finding-the-servers
 /// [room]: crate::guide::operations#room-for-data
 /// [secure]: crate::guide::procedures#secure-a-running-cluster
 /// [upgrading]: ../../../raft_core/guide/compatibility/index.html#upgrading

@@ -494,20 +494,20 @@ impl KvClient {
         let Some(password) = &self.options.password else {
             return Ok(link);
         };
-        if self.home.cluster.is_some() && !self.options.follows_recovery {
+        if self.home.cluster.is_some() {
             match link.call(&["RAFT.CLUSTER"], patience) {
                 Ok(Reply::Bulk(found)) if found == ClusterId::NONE.to_string() => {
                     return Err(failed(
                         "NOTMEMBER the node is in no cluster yet".to_string(),
                     ));
                 }
-                Ok(Reply::Bulk(found)) => {
+                Ok(Reply::Bulk(found)) if !self.options.follows_recovery => {
                     let found = String::from_utf8_lossy(&found);
                     let checked = self.home.check(&found, &self.options);
                     checked.map_err(|failed| self.home.refuse(address, failed))?;
                 }
                 Ok(Reply::Error(error)) if error == FULL => return Err(failed(error)),
-                // Release 0.1 lacks the command.
+                // Release 0.1 lacks the command, and any cluster may be the recovered one.
                 Ok(_) => {}
                 Err(error) => return Err(failed(error.to_string())),
             }

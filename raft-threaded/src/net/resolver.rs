@@ -55,8 +55,8 @@ pub(super) fn resolve(name: &str) -> Result<Vec<SocketAddr>, LookupError> {
 /// Returns whether an error shows that a name has no address.
 ///
 /// glibc reports NXDOMAIN as `NoName`, and an answer without addresses as `NoData`. SERVFAIL, a
-/// refusal and silence are `Again`. But it reports only its last attempt: a timeout becomes `NoName`
-/// if a later search domain lacks the name.
+/// refusal and silence are `Again`. But it reports only its last attempt: a timeout or a
+/// refusal becomes `NoName` if a later search domain lacks the name. Only the timeout can be told.
 fn is_definite(kind: LookupErrorKind, took: Span) -> bool {
     matches!(kind, LookupErrorKind::NoName | LookupErrorKind::NoData) && took < ANSWER_MAX
 }
@@ -64,12 +64,12 @@ fn is_definite(kind: LookupErrorKind, took: Span) -> bool {
 /// Returns whether the text of [`NAME_SERVICES`] has a source of host names after `dns`. glibc then
 /// reports every failure of the name server as `NoName`, because that source lacks the name.
 fn hides_failures(services: &str) -> bool {
-    let mut lines = services.lines().map(str::trim_start);
-    let Some(hosts) = lines.find_map(|line| line.strip_prefix("hosts:")) else {
+    // For glibc, the colon is optional, the last line counts, and `#` begins no comment inside it.
+    let words = |line| str::split(line, [' ', '\t', ':', '[']).filter(|word| !word.is_empty());
+    let mut lines = services.lines().map(words);
+    let Some(mut sources) = lines.rfind(|line| line.clone().next() == Some("hosts")) else {
         return false;
     };
-    let sources = hosts.split_once('#').map_or(hosts, |(sources, _)| sources);
-    let mut sources = sources.split_whitespace();
     sources.any(|source| source == "dns") && sources.next().is_some()
 }
 
@@ -100,7 +100,9 @@ mod tests {
             ("passwd: files\nhosts:      files dns myhostname\n", true),
             ("# hosts: files dns\nhosts: dns files", true),
             ("hosts: files dns\nnetworks: dns files", false),
-            ("hosts: files dns # myhostname", false),
+            ("hosts: files dns # myhostname", true),
+            ("hosts : files dns[NOTFOUND=return] myhostname", true),
+            ("hosts: files dns\nhosts\tfiles dns myhostname", true),
             ("hosts: myhostname resolve [!UNAVAIL=return] dns", false),
             ("hosts: files", false),
             ("", false),

@@ -81,6 +81,17 @@ fn a_node_serves_metrics_health_and_readiness() {
     assert!(value("raft_machine_longest_seconds{method=\"image\"}") >= 0.0);
 }
 
+/// Regression: after a panic had stopped the server, `/health` passed for ever.
+#[test]
+fn a_server_that_has_stopped_is_not_healthy() {
+    let status = std::sync::Mutex::new(Some(healthy()));
+    let once = move || status.lock().unwrap().take();
+    let listening = serve_metrics(([127, 0, 0, 1], 0).into(), once).unwrap();
+    let (line, text) = get(listening.port(), "/health").unwrap();
+    assert!(line.contains("503"), "{line}");
+    assert_eq!(text, "the server has stopped\n");
+}
+
 /// Regression: a load balancer sent clients to a node with a full disk, which refused every command.
 #[test]
 fn a_node_that_cannot_serve_its_clients_is_not_ready() {

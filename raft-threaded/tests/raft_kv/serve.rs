@@ -432,6 +432,32 @@ fn a_password_can_be_rotated_without_a_restart() {
     assert_eq!(accepts("new"), Some(true));
 }
 
+#[test]
+fn a_kv_client_that_follows_a_recovery_sends_no_password_to_an_empty_node() {
+    let mut cluster = Cluster::started(1);
+    let mut client = KvClient::new(KvClientOptions {
+        password: Some(Password::from_secret("sesame").unwrap()),
+        follows_recovery: true,
+        timeout: std::time::Duration::from_secs(1),
+        ..KvClientOptions::new([cluster.nodes[0].to()])
+    });
+    eventually("a read", || client.call(&["GET", "a"]).ok());
+
+    // It would answer the password with `WRONGPASS`.
+    let file = cluster.folder.path().join("password");
+    std::fs::write(&file, "another").unwrap();
+    let node = &mut cluster.nodes[0];
+    node.stop();
+    std::fs::remove_dir_all(&node.data).unwrap();
+    node.flags = vec![format!("--require-pass-file={}", file.display())];
+    node.start();
+    eventually("the cause", || {
+        let error = client.call(&["GET", "a"]).unwrap_err().to_string();
+        assert!(!error.contains("WRONGPASS"), "{error}");
+        error.contains("in no cluster yet").then_some(())
+    });
+}
+
 /// Regression: the client noticed the other cluster only after that had got its password.
 #[test]
 fn a_kv_client_sends_no_password_to_another_cluster() {

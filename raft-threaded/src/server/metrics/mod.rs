@@ -30,12 +30,14 @@ const TEXT: &str = "text/plain; charset=utf-8";
 ///
 /// - `GET /metrics` returns metrics in the text format of Prometheus, or in that of OpenMetrics if the request's
 ///   `Accept` header prefers it.
-/// - `GET /health` returns 200, unless the server hangs.
+/// - `GET /health` returns 200, unless the server hangs or has stopped.
 /// - `GET /ready` returns 200 while none of the node's [troubles](ServerStatus::troubles)
 ///   [prevents service](crate::HealthIssue::prevents_service). Otherwise it returns 503 with the reason.
 ///   [`serve_metrics_with_reads`] also proves it.
 ///
-/// `ask` returns the status, for example from [`crate::Server::status`], or `None` before the server has started.
+/// `ask` returns the status, for example from [`crate::Server::status`], or `None` while the server
+/// does not run. Once it has returned a status, `None` means that the server has stopped. Its first
+/// call is on the caller's thread.
 ///
 /// # Errors
 ///
