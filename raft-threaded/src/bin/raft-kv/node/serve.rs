@@ -41,8 +41,8 @@ const WHICH_ADDRESS: &str = "where to listen for peers? Give --peer-addr IP:PORT
 
 Repeated --peers and --log add up, also with those of the file. Otherwise a flag overrides the file.
 If a number or --log-format is given twice, the last one counts. Two different ids, folders, files
-or rounds are refused. So are two addresses to listen on, unless they overlap as 0.0.0.0:7101 and
-10.0.0.1:7101 do: then the last one counts.
+or rounds are refused. So are two addresses to listen on, unless the last one includes the others,
+as 0.0.0.0:7101 includes 10.0.0.1:7101.
 
 SIGTERM, SIGINT or Ctrl-C shuts the node down cleanly; a second signal ends it immediately. SIGHUP has no effect: changed
 files with passwords and certificates are used within a second without it.
