@@ -42,8 +42,8 @@ pub(super) fn resolve(name: &str) -> Result<Vec<SocketAddr>, LookupError> {
         Ok(found) => Ok(found.flatten().map(|found| found.sockaddr).collect()),
         Err(error) => {
             let took = clock::now() - asked;
-            let services = read_text(Path::new(NAME_SERVICES)).unwrap_or_default();
-            if is_definite(error.kind(), took) && !hides_failures(&services) {
+            let services = || read_text(Path::new(NAME_SERVICES)).unwrap_or_default();
+            if is_definite(error.kind(), took) && !hides_failures(&services()) {
                 Err(LookupError::NoSuchName(explain(error.into())))
             } else {
                 Err(LookupError::Failed(explain(error.into())))
