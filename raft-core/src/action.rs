@@ -243,6 +243,24 @@ pub enum Rejection {
         "the data of this node differs from that of the majority; ask another node, and replace this one"
     )]
     WrongState,
+    /// An import or a restore has made the cluster, and it has never had
+    /// [enough voters](crate::Configuration::awaited_voters).
+    #[error(
+        "writes wait for voters after an import or a restore: expected {needed}, found {found}; \
+         start the other nodes empty, or accept fewer copies with `allow-writes`"
+    )]
+    AwaitsVoters {
+        /// The number of voters that it has.
+        found: u32,
+        /// The number that it needs.
+        needed: u32,
+    },
+    /// This listed node belongs to another cluster, and the own one has no majority of the list.
+    #[error(
+        "writes wait, because the listed node {0} belongs to another cluster, and this cluster has \
+         no majority of the list; empty the nodes of the wrong cluster, or correct the list"
+    )]
+    OtherCluster(NodeId),
 }
 
 /// The reason why leadership was not transferred.
@@ -301,6 +319,12 @@ pub enum IdentityRefusal {
         /// That cluster.
         found: ClusterId,
     },
+    /// The node was to create a cluster, but the nodes of its list are creating one with it.
+    #[error(
+        "the node is already creating a cluster with its listed peers; start all of them, and read \
+         what it waits for; if none of them will ever run again, empty its data folder"
+    )]
+    Forming,
 }
 
 struct Hint(Option<NodeId>);

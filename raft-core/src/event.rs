@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::entry::Entry;
 use crate::membership::change::MembershipChange;
+use crate::membership::guards::Guards;
 use crate::membership::versions::Versions;
 use crate::message::Envelope;
 use crate::snapshot::SnapshotMeta;
@@ -239,7 +240,7 @@ pub enum Input {
         heard: Time,
     },
     /// Make a blank store a member of a new cluster. Each of the voters gets the same input. Ignored unless the store
-    /// is one of them, and has not heard from any leader.
+    /// is one of them. A store that has heard from a leader ignores it too, unless its formation has bound it.
     Bootstrap {
         /// The id of the new cluster. No other set of voters may have it.
         cluster: ClusterId,
@@ -284,6 +285,9 @@ pub enum Input {
     },
     /// Write the hard state again. The completion shows that the disk of an idle node still works.
     RewriteHardState,
+    /// Replace the limits that follow from a list of peers. Only a
+    /// [`Formation`](crate::replica::Formation) creates this input.
+    Guard(Guards),
 }
 
 /// The state of the link to the host of a peer.

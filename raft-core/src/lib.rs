@@ -200,6 +200,7 @@ pub use self::membership::change::{
     MembershipChange,
 };
 pub use self::membership::configuration::{Configuration, Configurations};
+pub use self::membership::guards::Guards;
 pub use self::membership::members::Members;
 pub use self::membership::peer_list::{PeerList, PeerListError};
 pub use self::membership::versions::Versions;

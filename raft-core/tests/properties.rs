@@ -308,6 +308,7 @@ fn the_size_of_a_configuration_counts_members_and_addresses() {
         outgoing: [1, 2, 3].map(member).into(),
         learners: [4, 5, 6, 7].map(member).into(),
         addresses: [(member(1), "db1:7100".into()), (member(2), "db2".into())].into(),
+        awaited_voters: 0,
     };
     let (members, addresses) = (9 * 64, 2 * 64 + 8 + 3);
     assert_eq!(configuration.memory_bytes(), members + addresses);

@@ -93,6 +93,12 @@ pub enum MemberChange {
         /// The new address.
         address: String,
     },
+    /// Let the commands of clients wait until the cluster has this many voters for the first time.
+    /// With 0, they no longer wait, and an acknowledged write may have a single copy.
+    AwaitVoters {
+        /// The number of voters.
+        voters: u32,
+    },
 }
 
 /// The reason why a membership change, or an agreement of the members on a version, was refused or failed.
@@ -229,7 +235,8 @@ impl MemberChange {
             Self::Promote { .. }
             | Self::Demote { .. }
             | Self::Remove { .. }
-            | Self::SetAddress { .. } => None,
+            | Self::SetAddress { .. }
+            | Self::AwaitVoters { .. } => None,
         }
     }
 }
@@ -268,6 +275,7 @@ impl Configuration {
             }
         }
         new.remove_other_stores(changes);
+        new.end_fulfilled_wait();
         if new.voters.is_empty() {
             return Err(ChangeRefusal::NoVoters);
         }
@@ -318,6 +326,7 @@ impl Configuration {
                     self.set_address(member, address)?;
                 }
             }
+            MemberChange::AwaitVoters { voters } => self.awaited_voters = *voters,
         }
         Ok(())
     }
@@ -343,7 +352,9 @@ impl Configuration {
                 MemberChange::Promote { node } => {
                     removed.remove(node);
                 }
-                MemberChange::Demote { .. } | MemberChange::SetAddress { .. } => {}
+                MemberChange::Demote { .. }
+                | MemberChange::SetAddress { .. }
+                | MemberChange::AwaitVoters { .. } => {}
             }
         }
         for node in removed {
@@ -414,6 +425,7 @@ impl Configuration {
             outgoing: self.voters.clone(),
             learners: new.learners.clone(),
             addresses,
+            awaited_voters: new.awaited_voters,
         }
     }
 

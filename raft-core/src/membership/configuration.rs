@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use crate::membership::members::Members;
 use crate::quorum::{self, Tally};
 use crate::types::collections::set_of;
-use crate::types::{EntryId, Index, Member, NodeId};
+use crate::types::{EntryId, Index, Member, NodeId, StorageId};
 
 /// The members of a cluster and their roles.
 ///
@@ -32,6 +32,7 @@ use crate::types::{EntryId, Index, Member, NodeId};
 /// assert_eq!(configuration.to_string(), "voters=1,2,3");
 /// ```
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(from = "Encoded", into = "Encoded")]
 pub struct Configuration {
     /// The voters.
     pub voters: Members,
@@ -42,6 +43,57 @@ pub struct Configuration {
     pub learners: Members,
     /// The addresses of the members, in a format that the transport understands.
     pub addresses: BTreeMap<Member, String>,
+    /// The number of voters that the commands of clients wait for, after an import or a restore.
+    /// It is 0 once a change has reached that number, or if nothing waits.
+    pub awaited_voters: u32,
+}
+
+/// The form of a configuration in logs and messages. It has no room for further fields, so
+/// `awaited_voters` is the address of [`WAIT_HOLDER`], in decimal, unless it is 0.
+#[derive(Serialize, Deserialize)]
+struct Encoded {
+    voters: Members,
+    outgoing: Members,
+    learners: Members,
+    addresses: BTreeMap<Member, String>,
+}
+
+/// No store has this id, because those of real stores are random.
+const WAIT_HOLDER: Member = Member {
+    node: NodeId(0),
+    store: StorageId(u128::from_le_bytes(*b"raft: awaits for")),
+};
+
+impl From<Configuration> for Encoded {
+    fn from(configuration: Configuration) -> Self {
+        let mut addresses = configuration.addresses;
+        if configuration.awaited_voters > 0 {
+            addresses.insert(WAIT_HOLDER, configuration.awaited_voters.to_string());
+        }
+        Self {
+            voters: configuration.voters,
+            outgoing: configuration.outgoing,
+            learners: configuration.learners,
+            addresses,
+        }
+    }
+}
+
+impl From<Encoded> for Configuration {
+    fn from(mut encoded: Encoded) -> Self {
+        let awaited = encoded.addresses.remove(&WAIT_HOLDER);
+        let awaited = awaited.and_then(|number| number.parse().ok());
+        let mut configuration = Self {
+            voters: encoded.voters,
+            outgoing: encoded.outgoing,
+            learners: encoded.learners,
+            addresses: encoded.addresses,
+            awaited_voters: awaited.unwrap_or(0),
+        };
+        // A leader of 0.1.2 keeps the address while it adds voters.
+        configuration.end_fulfilled_wait();
+        configuration
+    }
 }
 
 impl Configuration {
@@ -113,6 +165,13 @@ impl Configuration {
         let members = self.voters.len() + self.outgoing.len() + self.learners.len();
         let addresses: usize = self.addresses.values().map(|a| a.len() + 64).sum();
         (members * 64 + addresses) as u64
+    }
+
+    /// Ends the wait for voters, if there are enough of them.
+    pub(super) fn end_fulfilled_wait(&mut self) {
+        if self.voters.len() >= self.awaited_voters as usize {
+            self.awaited_voters = 0;
+        }
     }
 }
 

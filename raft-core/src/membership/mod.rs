@@ -2,6 +2,7 @@
 
 pub(crate) mod change;
 pub(crate) mod configuration;
+pub(crate) mod guards;
 pub(crate) mod hashing;
 pub(crate) mod members;
 pub(crate) mod peer_list;

@@ -97,6 +97,11 @@ impl PeerList {
         (self.nodes.iter()).map(|(node, address)| (*node, address.as_str()))
     }
 
+    /// Returns the smallest number of nodes that is more than half of the list.
+    pub(crate) fn majority(&self) -> u32 {
+        u32::try_from(self.nodes.len() / 2 + 1).unwrap_or(u32::MAX)
+    }
+
     /// Returns the addresses, so that a transport can give each of them one spelling.
     pub fn addresses_mut(&mut self) -> impl Iterator<Item = &mut String> {
         self.nodes.iter_mut().map(|(_, address)| address)

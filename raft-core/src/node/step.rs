@@ -175,6 +175,7 @@ impl Node {
             Input::PersistedAhead { store, boot, id } => self.on_persisted_ahead(store, boot, id),
             Input::ApplyFromMemory => self.on_apply_from_memory(),
             Input::EvictEntries { bytes_max } => self.on_evict_entries(bytes_max),
+            Input::Guard(guards) => self.on_guard(guards),
             Input::RewriteHardState => self.persistence.hard_state_changed(),
         }
     }

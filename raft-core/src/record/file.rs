@@ -22,7 +22,7 @@ use super::ring::CHECKPOINT;
 /// The first bytes of a recording.
 const MAGIC: &[u8; 8] = b"raft-rec";
 /// The number of the format. It changes with the form of a call or of a checkpoint.
-pub(super) const FORMAT: u16 = 17;
+pub(super) const FORMAT: u16 = 18;
 /// The version of this crate. Another version may act differently, so it replays no recording of this one.
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 const SECTION_HEADER_BYTES: usize = 8;

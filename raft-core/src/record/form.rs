@@ -13,6 +13,7 @@ use crate::codec::{DecodeError, encode_number, encode_value, outline, take_value
 use crate::entry::Entry;
 use crate::event::{Consistency, Input, LinkState, LogReadOutcome};
 use crate::membership::change::MembershipChange;
+use crate::membership::guards::Guards;
 use crate::membership::versions::Versions;
 use crate::message::CARRIER_BYTES_MAX;
 use crate::message::{AppendOutcome, Body, Envelope, ForwardOutcome};
@@ -301,6 +302,7 @@ enum InputForm {
         bytes_max: u64,
     },
     RewriteHardState,
+    Guard(Guards),
 }
 
 /// The form of [`LogReadOutcome`].

@@ -288,7 +288,7 @@ impl<S: StateMachine> Replica<S> {
                 continue;
             }
             let has_new_fetch = self.may_have_rare_work && self.transfer.ticket() != ticket;
-            let has_released = self.may_have_rare_work && self.release_if_agreed(outputs);
+            let has_released = self.may_have_rare_work && self.release_if_due(outputs);
             if self.may_have_rare_work && self.node.is_halted() && !self.node.is_drained() {
                 continue;
             }

@@ -185,7 +185,8 @@ const fn address_mut(change: &mut MemberChange) -> Option<&mut String> {
         | MemberChange::SetAddress { address, .. } => Some(address),
         MemberChange::Promote { .. }
         | MemberChange::Demote { .. }
-        | MemberChange::Remove { .. } => None,
+        | MemberChange::Remove { .. }
+        | MemberChange::AwaitVoters { .. } => None,
     }
 }
 

@@ -188,6 +188,8 @@ impl HostStatus {
                 | HealthIssue::Recovering(_)
                 | HealthIssue::ReceivingSnapshot
                 | HealthIssue::LessRoom(_)
+                | HealthIssue::NotVotingYet
+                | HealthIssue::AwaitsVoters(_)
                 | HealthIssue::OtherCluster(_)
                 | HealthIssue::MissingEntry(_)
                 | HealthIssue::Loading

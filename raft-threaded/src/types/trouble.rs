@@ -110,6 +110,14 @@ pub enum HealthIssue {
     /// different data from the two. Empty the nodes of the wrong cluster, or correct the list.
     #[error("node {0} in its list of peers belongs to another cluster")]
     OtherCluster(NodeId),
+    /// It joins as a voter or replaces one, and the change is not complete. Wait before you stop
+    /// or empty another node.
+    #[error("it does not vote yet: the change that makes it a voter is not complete")]
+    NotVotingYet,
+    /// An import or a restore has made its cluster, which has never had this many voters. Start
+    /// the other nodes, or allow writes by name.
+    #[error("writes wait until the cluster has {0} voters, after an import or a restore")]
+    AwaitsVoters(u32),
 }
 
 /// The texts for those troubles of a replica that come without one.
@@ -147,9 +155,13 @@ impl HealthIssue {
             | Self::MissingEntry(_)
             | Self::Loading
             | Self::RestoreFails(_)
+            | Self::NotVotingYet
             | Self::RefusesClients => true,
             // It answers reads, and no other replica is known to be better.
-            Self::WritesFail(_) | Self::StatesDiffer(_) | Self::OtherCluster(_) => false,
+            Self::WritesFail(_)
+            | Self::AwaitsVoters(_)
+            | Self::StatesDiffer(_)
+            | Self::OtherCluster(_) => false,
             // It serves, and nothing shows that another replica would be faster.
             Self::SlowLinks | Self::SlowMachine(_) => false,
             // Clients notice nothing yet.
@@ -176,9 +188,9 @@ impl HealthIssue {
             Self::NoLeader => 10,
             Self::Recovering(_) => 11,
             Self::ReceivingSnapshot | Self::MissingEntry(_) => 12,
-            Self::RefusesClients => 13,
+            Self::RefusesClients | Self::NotVotingYet => 13,
             Self::LessRoom(_) => 14,
-            Self::WritesFail(_) => 15,
+            Self::WritesFail(_) | Self::AwaitsVoters(_) => 15,
             Self::StatesDiffer(_) | Self::OtherCluster(_) => 16,
             Self::SnapshotsFail(_) => 17,
             Self::DiskAlmostFull => 18,
@@ -222,6 +234,8 @@ impl Troubles {
                 ReplicaIssue::RestoreFails => {
                     HealthIssue::RestoreFails(text(causes.snapshot_failure.as_deref()))
                 }
+                ReplicaIssue::NotVotingYet => HealthIssue::NotVotingYet,
+                ReplicaIssue::AwaitsVoters(voters) => HealthIssue::AwaitsVoters(voters),
                 ReplicaIssue::Lagging(node) => HealthIssue::Lagging(node),
                 // Only for a later release of raft-core. Clippy rejects this arm as soon as it covers a kind that exists.
                 _ => continue,

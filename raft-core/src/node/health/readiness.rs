@@ -12,6 +12,7 @@ use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
 
+use crate::membership::configuration::Configuration;
 use crate::message::Envelope;
 use crate::node::Node;
 use crate::node::parts::carrier::{Extension, Readiness};
@@ -118,17 +119,19 @@ pub(super) fn may_take_over(node: &Node) -> bool {
     Readiness::of(node, wanted) == Readiness::Ready
 }
 
-/// Asks these boots of members whether they can serve.
+/// Asks these boots of members whether they can serve. `old` is the configuration before the change.
 pub(in crate::node) fn ask_for_readiness(
     node: &mut Node,
     members: Vec<(Member, Boot)>,
     commit: Index,
+    old: &Configuration,
 ) {
-    let question = Extension::AskReadiness {
-        stamp: node.now,
-        commit,
-    };
     for (member, boot) in members {
+        let question = Extension::AskReadiness {
+            stamp: node.now,
+            commit,
+            is_newcomer: !old.contains(member),
+        };
         let (session, body) = question.encode(boot);
         node.send(member, session, body);
     }
@@ -142,7 +145,14 @@ pub(in crate::node) fn on_carrier(node: &mut Node, envelope: &Envelope) {
     }
     let sender = envelope.from.member;
     match Extension::decode(envelope, node.boot) {
-        Some(Extension::AskReadiness { stamp, commit }) if node.leader() == Some(sender) => {
+        Some(Extension::AskReadiness {
+            stamp,
+            commit,
+            is_newcomer,
+        }) if node.leader() == Some(sender) => {
+            if is_newcomer {
+                node.cold.make_mut().newcomer_until = node.now + node.options.request_timeout;
+            }
             node.cold.make_mut().question = Some(Box::new(OpenQuestion {
                 leader: sender,
                 boot: envelope.boot,

@@ -50,6 +50,8 @@ struct CatchUpRound {
     filled: bool,
     /// Whether a round was short enough.
     done: bool,
+    /// The time of the next question, while it waits for other new voters.
+    ask_at: Time,
 }
 
 impl CatchUpRound {
@@ -170,8 +172,20 @@ impl CatchUp {
 
     /// Returns the members that have to be asked now whether they can serve, with their boots.
     pub(super) fn take_due_questions(&mut self, view: LeaderView<'_>) -> Vec<(Member, Boot)> {
-        let inquiry = self.inquiry.as_mut();
-        inquiry.map_or_else(Vec::new, |inquiry| inquiry.take_due(view, &self.new))
+        if let Some(inquiry) = &mut self.inquiry {
+            return inquiry.take_due(view, &self.new);
+        }
+        // No answer counts yet. The question tells a new voter that waits for slower ones that it
+        // is not meant to stay a learner.
+        let mut due = Vec::new();
+        for (member, round) in &mut self.rounds {
+            let boot = view.peer(*member).and_then(|peer| peer.boot);
+            if let Some(boot) = boot.filter(|_| round.done && round.ask_at <= view.now) {
+                round.ask_at = view.now + view.options.heartbeat_interval;
+                due.push((*member, boot));
+            }
+        }
+        due
     }
 
     pub(super) const fn inquiry_mut(&mut self) -> Option<&mut Inquiry> {
@@ -191,6 +205,10 @@ impl CatchUp {
         } else {
             present.joint_with(&self.new)
         }
+    }
+
+    pub(super) fn old(&self) -> &Configuration {
+        &self.old
     }
 
     /// Returns the configuration before the change.

@@ -258,7 +258,7 @@ impl Node {
     }
 
     /// Appends a configuration. No quota applies, or a change could not complete (S29).
-    fn append_configuration(&mut self, configuration: Configuration) {
+    pub(super) fn append_configuration(&mut self, configuration: Configuration) {
         self.append_own(Payload::Configuration(Arc::new(configuration)));
     }
 
@@ -346,7 +346,7 @@ impl Node {
 
         let view = self.leader_view();
         let due = view.map_or_else(Vec::new, |view| catch_up.take_due_questions(view));
-        ask_for_readiness(self, due, committed);
+        ask_for_readiness(self, due, committed, catch_up.old());
         self.set_change(asker, Stage::CatchUp(catch_up));
         false
     }

@@ -150,8 +150,7 @@ impl Node {
         let Some(ticket) = self.admit(request, Standing::Handed) else {
             return;
         };
-        if let Some(found) = self.occupied_by() {
-            let refusal = IdentityRefusal::Occupied { found };
+        if let Some(refusal) = self.refusal_of_init() {
             let refused = Outcome::Rejected(Rejection::Identity(refusal));
             self.resolve(ticket, refused);
             return;
@@ -172,8 +171,15 @@ impl Node {
     ) {
         let is_untouched = self.occupied_by().is_none() && self.hard_state.term == Term(0);
         let is_valid = cluster != ClusterId::NONE && voters.len() <= MEMBERS_MAX;
-        if !is_untouched || !is_valid || !voters.contains(&self.me()) {
+        // The first leader may reach a bound store before this input does. It may also fail before
+        // the store has its snapshot, and the others then need this vote.
+        let is_bound = self.identity.is_blank() && self.guards().is_bound;
+        if !(is_untouched || is_bound) || !is_valid || !voters.contains(&self.me()) {
             return;
+        }
+        if !is_untouched {
+            self.begin_joining();
+            self.cold.make_mut().joining = Joining::NONE;
         }
         // A session is named by its entry. With equal terms, a group would take the sessions of
         // others for its own.
@@ -189,6 +195,15 @@ impl Node {
         });
         // A campaign before the other voters have the entry would make them wait for a snapshot.
         self.await_leader(Follower::default());
+    }
+
+    fn refusal_of_init(&self) -> Option<IdentityRefusal> {
+        let guards = self.guards();
+        let listed = Some(guards.found_cluster).filter(|found| *found != ClusterId::NONE);
+        match self.occupied_by().or(listed) {
+            Some(found) => Some(IdentityRefusal::Occupied { found }),
+            None => guards.is_bound.then_some(IdentityRefusal::Forming),
+        }
     }
 
     /// Returns the cluster that this store belongs to, or whose leader is adding it.

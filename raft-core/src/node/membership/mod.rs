@@ -7,13 +7,14 @@
 //! | `catch_up.rs`, `voter_probe.rs`, `inquiry.rs` | `changes.rs` |
 //! | `departures.rs` | `removal.rs` |
 //! | `upgrade.rs` | `agreement.rs`, `founding.rs` |
-//! | `joining.rs` | `identity.rs` |
+//! | `joining.rs`, `guards.rs` | `identity.rs` |
 
 mod agreement;
 mod catch_up;
 pub(super) mod changes;
 pub(super) mod departures;
 mod founding;
+mod guards;
 pub(super) mod identity;
 pub(super) mod inquiry;
 pub(super) mod joining;

@@ -39,6 +39,8 @@ pub enum Extension {
         stamp: Time,
         /// The last entry that the member has to apply first.
         commit: Index,
+        /// Whether the change has added the member, and is to make it a voter.
+        is_newcomer: bool,
     },
     /// The answer to that.
     Readiness {
@@ -71,10 +73,15 @@ impl Extension {
     pub fn encode(self, receiver: Boot) -> (Session, Body) {
         let mut bytes = Vec::from([READINESS]);
         match self {
-            Self::AskReadiness { stamp, commit } => {
+            Self::AskReadiness {
+                stamp,
+                commit,
+                is_newcomer,
+            } => {
                 bytes.push(QUESTION);
                 bytes.extend(stamp.0.to_le_bytes());
                 bytes.extend(commit.0.to_le_bytes());
+                bytes.push(is_newcomer.into());
             }
             Self::Readiness { stamp, readiness } => {
                 bytes.push(ANSWER);
@@ -102,8 +109,13 @@ impl Extension {
         let stamp = Time(u64::from_le_bytes(*stamp));
         match (*extension, *kind) {
             (READINESS, QUESTION) => {
-                let commit = Index(u64::from_le_bytes(*fields.first_chunk()?));
-                Some(Self::AskReadiness { stamp, commit })
+                let (commit, fields) = fields.split_first_chunk()?;
+                Some(Self::AskReadiness {
+                    stamp,
+                    commit: Index(u64::from_le_bytes(*commit)),
+                    // The question of 0.1.2 ends before this field.
+                    is_newcomer: fields.first() == Some(&1),
+                })
             }
             (READINESS, ANSWER) => {
                 let known = [Readiness::Failed, Readiness::Loading, Readiness::Ready];
@@ -138,14 +150,18 @@ mod tests {
         let commit = Index(9);
         let readiness = Readiness::Loading;
         for message in [
-            Extension::AskReadiness { stamp, commit },
+            Extension::AskReadiness {
+                stamp,
+                commit,
+                is_newcomer: true,
+            },
             Extension::Readiness { stamp, readiness },
         ] {
             let decoded =
                 |change: fn(&mut Vec<u8>)| Extension::decode(&carrier(message, change), BOOT);
             assert_eq!(decoded(|_| {}), Some(message));
             assert_eq!(decoded(|bytes| bytes.push(1)), Some(message));
-            assert_eq!(decoded(|bytes| _ = bytes.pop()), None);
+            assert_eq!(decoded(|bytes| bytes.truncate(10)), None);
             assert_eq!(decoded(|bytes| bytes[0] = 2), None);
             assert_eq!(decoded(|bytes| bytes[1] = 2), None);
             assert_eq!(decoded(|bytes| bytes.resize(1_025, 0)), None);

@@ -128,12 +128,14 @@ impl<'a> Status<'a> {
         known.any(|configuration| configuration.contains(own))
     }
 
-    /// Returns the committed configurations of the log, oldest first.
-    pub(crate) fn committed_configurations(&self) -> impl Iterator<Item = &'a Configuration> + 'a {
+    /// Returns the committed configurations of the log with their indexes, oldest first.
+    pub(crate) fn committed_configurations(
+        &self,
+    ) -> impl Iterator<Item = (Index, &'a Configuration)> + 'a {
         let commit_index = self.commit_index;
         let configurations = self.configurations.iter();
         let committed = configurations.take_while(move |(id, _)| id.index <= commit_index);
-        committed.map(|(_, configuration)| &**configuration)
+        committed.map(|(id, configuration)| (id.index, &**configuration))
     }
 
     /// Returns whether this node is a voter in the committed configuration, or in a later one of

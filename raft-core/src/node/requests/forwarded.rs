@@ -179,6 +179,8 @@ const fn forward_outcome(rejection: Rejection) -> ForwardOutcome {
         | Rejection::Identity(_)
         | Rejection::OtherTerm { .. }
         | Rejection::WrongState
+        | Rejection::AwaitsVoters { .. }
+        | Rejection::OtherCluster(_)
         | Rejection::Halted => ForwardOutcome::Busy,
     }
 }

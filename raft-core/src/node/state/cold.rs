@@ -7,6 +7,7 @@ use core::hash::{Hash, Hasher};
 use serde::{Deserialize, Serialize};
 
 use crate::action::HaltReason;
+use crate::membership::guards::Guards;
 use crate::node::health::own_health::OwnHealth;
 use crate::node::health::readiness::OpenQuestion;
 use crate::node::membership::departures::ReportedRemoval;
@@ -44,6 +45,9 @@ pub(in crate::node) struct ColdState {
     pub(in crate::node) reading: Option<ReadTicket>,
     pub(in crate::node) restores: Restores,
     pub(in crate::node) joining: Joining,
+    pub(in crate::node) guards: Option<Box<Guards>>,
+    /// The time until which a leader is known to be making this new member a voter.
+    pub(in crate::node) newcomer_until: Time,
     /// Pending requests to become a cluster of one.
     pub(in crate::node) solo: Vec<Solo>,
     /// The pending request to wipe the store.
@@ -75,6 +79,8 @@ impl ColdState {
             reading: None,
             restores: Restores::NONE,
             joining: Joining::NONE,
+            guards: None,
+            newcomer_until: Time(0),
             solo: Vec::new(),
             emptying: None,
             reported_removal: ReportedRemoval::NONE,
@@ -124,6 +130,8 @@ impl ColdState {
             reading: _,
             restores,
             joining,
+            guards,
+            newcomer_until,
             solo,
             emptying,
             reported_removal,
@@ -141,6 +149,8 @@ impl ColdState {
             && log_reads.is_empty()
             && restores.pending().is_none()
             && *joining == Joining::NONE
+            && guards.is_none()
+            && *newcomer_until <= now
             && solo.is_empty()
             && emptying.is_none()
             && *reported_removal == ReportedRemoval::NONE

@@ -194,6 +194,7 @@ impl Node {
             // Whatever its kind, the first entry does not count towards the quota.
             leader.uncommitted_bytes = 0;
         }
+        self.append_wait_for_voters();
     }
 
     /// Replaces the role and returns the previous one.

@@ -306,7 +306,8 @@ fn exists(change: &MemberChange, configuration: &Configuration) -> bool {
         MemberChange::Promote { .. }
         | MemberChange::Demote { .. }
         | MemberChange::Remove { .. }
-        | MemberChange::SetAddress { .. } => return false,
+        | MemberChange::SetAddress { .. }
+        | MemberChange::AwaitVoters { .. } => return false,
     };
     // A configuration lists no empty addresses.
     let known = configuration.addresses.get(member);

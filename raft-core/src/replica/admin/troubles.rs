@@ -7,7 +7,7 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 use super::standing::Standing;
-use crate::action::HaltReason;
+use crate::action::{HaltReason, Rejection};
 use crate::message::DiskHealth;
 use crate::node::parts::progress::ProgressState;
 use crate::node::{Status, is_loading};
@@ -40,7 +40,7 @@ pub enum HealthIssue {
     DiskStalled,
     /// It is no member yet: it belongs to no cluster, or has not received the entry that adds it.
     Joining,
-    /// It is not in the latest configuration.
+    /// It is not in the latest configuration, or another store of its node is taking its vote.
     Removed,
     /// It is a member, and knows no leader.
     NoLeader,
@@ -67,6 +67,12 @@ pub enum HealthIssue {
     /// It leads, and has no majority without voters whose answers have taken at least half an
     /// election timeout for eight of them. It still serves, so this is only a warning.
     SlowLinks,
+    /// It joins as a voter or replaces one, and no committed configuration has made it one yet,
+    /// apart from a joint one. Until then, no other node may go.
+    NotVotingYet,
+    /// The commands of its clients wait until the cluster has
+    /// [this many voters](crate::Configuration::awaited_voters).
+    AwaitsVoters(u32),
 }
 
 impl<S: StateMachine> Replica<S> {
@@ -87,7 +93,9 @@ impl<S: StateMachine> Replica<S> {
         let standing = match Standing::of(&status, now, silence_max) {
             Standing::Waiting | Standing::Joining => Some(HealthIssue::Joining),
             Standing::Outside | Standing::RemovedBy(_) => Some(HealthIssue::Removed),
-            Standing::Member => status.leader.is_none().then_some(HealthIssue::NoLeader),
+            Standing::Member if status.leader.is_none() => Some(HealthIssue::NoLeader),
+            Standing::Member if status.is_being_replaced() => Some(HealthIssue::Removed),
+            Standing::Member => None,
         };
         let is_hanging = self.is_hanging() && !self.is_restoring_in_time();
         let loading = if self.snapshots.has_restore_failed() {
@@ -108,6 +116,12 @@ impl<S: StateMachine> Replica<S> {
         let mut troubles: Vec<HealthIssue> = of_service.into_iter().flatten().collect();
         if troubles.is_empty() {
             troubles.extend(self.overdue_entry(now).map(HealthIssue::MissingEntry));
+        }
+        if standing.is_none() && status.awaits_vote(now) {
+            troubles.push(HealthIssue::NotVotingYet);
+        }
+        if let Some(Rejection::AwaitsVoters { needed, .. }) = self.node.why_writes_wait() {
+            troubles.push(HealthIssue::AwaitsVoters(needed));
         }
         let others = [
             self.divergence().map(|_| HealthIssue::StatesDiffer),

@@ -433,7 +433,7 @@ impl<S: StateMachine> Replica<S> {
             let mut results = core::mem::take(&mut self.results);
             self.fail_all(&mut results);
             self.results = results;
-        } else if self.holds() {
+        } else if !self.held.is_empty() {
             self.release_held();
         }
     }

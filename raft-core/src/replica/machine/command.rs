@@ -58,6 +58,13 @@ pub trait Command: Sized {
     fn variant_in(_encoded: &[u8]) -> Option<Variant> {
         None
     }
+
+    /// Returns whether the program proposes this command itself, and reads depend on it. It then
+    /// passes while the commands of clients wait for voters.
+    #[doc(hidden)]
+    fn is_upkeep(&self) -> bool {
+        false
+    }
 }
 
 /// The bytes are not a command of this program.

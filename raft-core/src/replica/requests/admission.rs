@@ -18,6 +18,7 @@ use crate::types::{EntryId, RequestId, Time};
 
 use super::arena::Arena;
 use super::encoding::{ReplicatedRequest, put_in_session, put_plain};
+use super::held_commands::Author;
 use super::sessions::Bound;
 
 impl<S: StateMachine> Replica<S> {
@@ -31,7 +32,12 @@ impl<S: StateMachine> Replica<S> {
         bound: Bound,
     ) {
         let encode = |arena: &mut Arena| encode_request(arena, command, bound);
-        self.submit_unless(at, request, encode, bound, |this, encoded| {
+        let author = if command.is_upkeep() {
+            Author::Program
+        } else {
+            Author::Client
+        };
+        self.submit_unless(at, request, encode, (bound, author), |this, encoded| {
             this.refusal(command, &encoded.slice(bound.header_bytes()..))
         });
     }
@@ -46,7 +52,13 @@ impl<S: StateMachine> Replica<S> {
         bound: Bound,
     ) {
         let encode = |arena: &mut Arena| encode_request(arena, command, bound);
-        self.submit_unless(at, request, encode, bound, Self::held_refusal);
+        self.submit_unless(
+            at,
+            request,
+            encode,
+            (bound, Author::Client),
+            Self::held_refusal,
+        );
     }
 
     /// Proposes the bytes of an input, which should be a request with its header.
@@ -58,7 +70,13 @@ impl<S: StateMachine> Replica<S> {
         encoded: Bytes,
         bound: Bound,
     ) {
-        self.submit_unless(at, request, |_| encoded, bound, Self::held_refusal);
+        self.submit_unless(
+            at,
+            request,
+            |_| encoded,
+            (bound, Author::Client),
+            Self::held_refusal,
+        );
     }
 
     /// Checks the proposals of another node, and returns the message for this leader's node.
@@ -105,7 +123,7 @@ impl<S: StateMachine> Replica<S> {
         at: Time,
         request: RequestId,
         encode: impl FnOnce(&mut Arena) -> Bytes,
-        bound: Bound,
+        (bound, author): (Bound, Author),
         refusal: impl FnOnce(&Self, &Bytes) -> Option<RequestError>,
     ) {
         let submitted = contain(self.failures.contains, || {
@@ -114,11 +132,11 @@ impl<S: StateMachine> Replica<S> {
                 self.refuse(at, request, Rejection::WrongState.into());
             } else if !self.is_within_budget() {
                 self.refuse(at, request, Rejection::Busy(Quota::Requests).into());
-            } else if self.holds() {
-                self.hold(at, request, encoded, bound);
+            } else if self.holds() || self.waits_for_cluster(author) {
+                self.hold(at, request, encoded, bound, author);
             } else if let Some(error) = refusal(self, &encoded) {
                 if self.awaits_agreement(&error) {
-                    self.hold(at, request, encoded, bound);
+                    self.hold(at, request, encoded, bound, author);
                 } else {
                     self.refuse(at, request, error);
                 }

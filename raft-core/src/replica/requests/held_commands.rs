@@ -1,5 +1,6 @@
 //! Commands that arrive while a task has the state machine, which has to say whether it knows them.
-//! Commands also wait here until the replica knows whether their version is enabled.
+//! Commands also wait here until the replica knows whether their version is enabled, and those of
+//! clients until a new cluster has enough voters.
 //!
 //! Invariant: a held command had no effect. So it can be refused, or be passed on as if it arrived now: but never both.
 
@@ -31,6 +32,16 @@ pub(crate) struct Held {
     forwarded: Vec<Box<Envelope>>,
     /// Bytes of all commands.
     bytes: u64,
+    /// Whether some of them wait for the cluster to take writes.
+    awaits_cluster: bool,
+}
+
+/// The origin of a command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Author {
+    Client,
+    /// See `Command::is_upkeep`.
+    Program,
 }
 
 /// The progress after which a replica knows the agreement that is in force.
@@ -48,6 +59,7 @@ struct Own {
     request: RequestId,
     command: Bytes,
     bound: Bound,
+    author: Author,
     deadline: Time,
     token: Option<CancelToken>,
 }
@@ -88,7 +100,18 @@ impl Held {
 impl<S: StateMachine> Replica<S> {
     /// Returns whether commands have to wait: for the state machine, or behind others that wait.
     pub(crate) fn holds(&self) -> bool {
-        self.is_calling() || !self.held.is_empty()
+        self.is_calling() || (!self.held.is_empty() && !self.is_only_cluster_awaited())
+    }
+
+    /// Returns whether a command has to wait until the cluster takes writes.
+    #[inline]
+    pub(super) fn waits_for_cluster(&self, author: Author) -> bool {
+        author == Author::Client && self.node.why_writes_wait().is_some()
+    }
+
+    /// Returns whether the held commands wait for the cluster, so that others may overtake them.
+    fn is_only_cluster_awaited(&self) -> bool {
+        self.agreed.awaited.is_none() && self.waits_for_cluster(Author::Client)
     }
 
     /// Does the same as [`Replica::propose_bytes_in`], unless the command is cancelled before the program's code checks it.
@@ -115,21 +138,31 @@ impl<S: StateMachine> Replica<S> {
     }
 
     /// Holds the command of a client.
-    pub(crate) fn hold(&mut self, at: Time, request: RequestId, command: Bytes, bound: Bound) {
+    pub(crate) fn hold(
+        &mut self,
+        at: Time,
+        request: RequestId,
+        command: Bytes,
+        bound: Bound,
+        author: Author,
+    ) {
         self.now = self.now.max(at);
         if self.node.is_halted() {
             self.refuse(at, request, RequestError::Rejected(Rejection::Halted));
         } else if self.held.admits(command.len() as u64, &self.options) {
             let deadline = self.now + self.options.request_timeout;
+            self.held.awaits_cluster |= self.waits_for_cluster(author);
             self.held.own.push_back(Own {
                 request,
                 command,
                 bound,
+                author,
                 deadline,
                 token: None,
             });
         } else {
-            self.refuse(at, request, BUSY);
+            let error = self.node.why_writes_wait().map_or(BUSY, RequestError::from);
+            self.refuse(at, request, error);
         }
     }
 
@@ -157,8 +190,13 @@ impl<S: StateMachine> Replica<S> {
         let Held { own, forwarded, .. } = core::mem::take(&mut self.held);
         let now = self.now;
         let mut own = own.into_iter();
-        let mut awaiting = None;
+        let mut awaiting = Vec::new();
         for held in own.by_ref() {
+            if self.waits_for_cluster(held.author) {
+                self.held.awaits_cluster = true;
+                awaiting.push(held);
+                continue;
+            }
             let running = held.token.as_ref().map(CancelToken::run);
             if let Some(Err(error)) = running {
                 self.refuse(now, held.request, error);
@@ -168,7 +206,7 @@ impl<S: StateMachine> Replica<S> {
             match refusal.unwrap_or_else(|failure| Some(self.failures.of(held.request, failure))) {
                 Some(error) if !has_waited && self.awaits_agreement(&error) => {
                     drop(running);
-                    awaiting = Some(held);
+                    awaiting.push(held);
                     break;
                 }
                 Some(error) => self.refuse(now, held.request, error),
@@ -187,14 +225,17 @@ impl<S: StateMachine> Replica<S> {
         }
     }
 
-    /// Passes on the commands that have waited for the agreement, and returns whether it did.
-    pub(crate) fn release_if_agreed(&mut self, outputs: &mut Vec<Output<S>>) -> bool {
-        if self.agreed.awaited.is_none() || self.is_calling() {
+    /// Passes on the commands that have waited for the agreement or for the cluster, and returns
+    /// whether it did.
+    pub(crate) fn release_if_due(&mut self, outputs: &mut Vec<Output<S>>) -> bool {
+        let takes_writes = self.held.awaits_cluster && !self.waits_for_cluster(Author::Client);
+        if !(takes_writes || self.agreed.awaited.is_some()) || self.is_calling() {
             return false;
         }
         self.release_held();
         outputs.append(&mut self.refused);
-        self.agreed.awaited.is_none()
+        let still_awaits_cluster = takes_writes && self.held.awaits_cluster;
+        self.agreed.awaited.is_none() && !still_awaits_cluster
     }
 
     /// Refuses the held commands whose deadline has passed.
@@ -206,13 +247,16 @@ impl<S: StateMachine> Replica<S> {
             let request = own.request;
             let error = match self.agreed.awaited.as_deref() {
                 Some(Awaited::Leader) => Rejection::NotLeader { leader: None }.into(),
-                Some(Awaited::Entry(_)) | None => BUSY,
+                Some(Awaited::Entry(_)) | None => {
+                    self.node.why_writes_wait().map_or(BUSY, RequestError::from)
+                }
             };
             let result = Err(error);
             outputs.push(Output::Reply { request, result });
         }
         if self.held.is_empty() {
             self.agreed.awaited = None;
+            self.held.awaits_cluster = false;
         }
     }
 

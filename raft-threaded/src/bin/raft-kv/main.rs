@@ -129,6 +129,14 @@ A leader that is demoted transfers leadership to another node.
 Example:
   raft-kv demote --to db1:6379 3")]
     Demote(cluster::Nodes),
+    /// Accept writes after a restore, before a majority of the listed nodes are voters.
+    #[command(after_help = "\
+A restored node with --peers lets writes wait until a majority of the listed nodes have become voters. After this
+command, an acknowledged write may have a single copy, and is lost with that disk.
+
+Example:
+  raft-kv allow-writes --to db1:6379")]
+    AllowWrites(Target),
     /// Change the address at which the other nodes reach a node.
     Move(cluster::Move),
     /// Transfer leadership to another node.
@@ -268,6 +276,7 @@ fn main() -> ExitCode {
         Verb::Detach(arguments) => cluster::detach(arguments),
         Verb::Promote(arguments) => cluster::promote(arguments),
         Verb::Demote(arguments) => cluster::demote(arguments),
+        Verb::AllowWrites(to) => cluster::allow_writes(&to),
         Verb::Move(arguments) => cluster::set_address(arguments),
         Verb::Transfer(arguments) => cluster::transfer(&arguments),
         Verb::StepDown(arguments) => cluster::step_down(&arguments),

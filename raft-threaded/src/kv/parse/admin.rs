@@ -62,6 +62,12 @@ pub(super) fn change_each(arguments: &[Bytes]) -> Result<Parsed, String> {
     Ok(Parsed::Admin(AdminOp::Members(MemberOp::Change(change))))
 }
 
+/// Parses `RAFT.ALLOWWRITES`.
+pub(super) fn allow_writes(_: &[Bytes]) -> Result<Parsed, String> {
+    let change = MembershipChange::new([MemberChange::AwaitVoters { voters: 0 }]);
+    Ok(Parsed::Admin(AdminOp::Members(MemberOp::Change(change))))
+}
+
 /// Parses `RAFT.MOVE id host:port [FORCE] [EXPECT term.index]`.
 pub(super) fn set_address(arguments: &[Bytes]) -> Result<Parsed, String> {
     let usage = "RAFT.MOVE id host:port [FORCE] [EXPECT term.index]";

@@ -118,6 +118,7 @@ const TABLE: &[Spec] = &[
     admin_op("RAFT.REPLACE", -2, admin::replace),
     admin_op("RAFT.PROMOTE", -2, admin::change_each),
     admin_op("RAFT.DEMOTE", -2, admin::change_each),
+    admin_op("RAFT.ALLOWWRITES", 1, admin::allow_writes),
     admin_op("RAFT.MOVE", -2, admin::set_address),
     admin_op("RAFT.TRANSFER", -1, admin::transfer),
     admin_op("RAFT.STEPDOWN", 1, |_| {

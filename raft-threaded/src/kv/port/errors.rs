@@ -50,6 +50,8 @@ fn explain(error: &RequestError) -> String {
             Rejection::NotLeader { .. }
             | Rejection::NoQuorum
             | Rejection::Halted
+            | Rejection::AwaitsVoters { .. }
+            | Rejection::OtherCluster(_)
             | Rejection::WrongState => "CLUSTERDOWN",
             Rejection::Busy(_)
             | Rejection::Transferring

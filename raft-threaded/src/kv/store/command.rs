@@ -362,6 +362,10 @@ impl KvCommand {
 }
 
 impl Command for KvCommand {
+    fn is_upkeep(&self) -> bool {
+        matches!(self, Self::Calendar(_))
+    }
+
     fn encode(&self) -> Bytes {
         let mut out = Vec::new();
         self.encode_into(&mut out);

@@ -104,6 +104,8 @@ pub(super) const fn failure(error: &ClientError) -> Failure {
         | Rejection::Transferring
         | Rejection::CommandUnknown
         | Rejection::OtherTerm { .. }
+        | Rejection::AwaitsVoters { .. }
+        | Rejection::OtherCluster(_)
         | Rejection::WrongState => error.failure(),
     }
 }

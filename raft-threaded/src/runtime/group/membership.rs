@@ -189,13 +189,10 @@ impl<S: SendMachine, F: Front<S>> Group<'_, S, F> {
         is_verified: bool,
     ) -> Result<(), ClientError> {
         let identity = self.replica.identity();
-        let wait = self.state.reporter.waiting_for.as_deref();
         if is_created(&self.replica.status(), &place, io.now)? {
             self.answer_admin(io, request, Ok(AdminOutcome::Existed));
         } else if io.transport.is_wanted(io.now) {
             return Err(ClientError::Wanted { node: place.node });
-        } else if let Some(found) = wait.and_then(|waiting| waiting.wait.cluster()) {
-            return Err(Rejection::Identity(IdentityRefusal::Occupied { found }).into());
         } else if is_verified {
             let input = Input::Init {
                 request,

@@ -304,6 +304,8 @@ fn describe_change(change: &MemberChange) -> String {
         MemberChange::Demote { node } => format!("demote node {node}"),
         MemberChange::Remove { node } => format!("remove node {node}"),
         MemberChange::SetAddress { node, address } => format!("move node {node} to {address}"),
+        MemberChange::AwaitVoters { voters: 0 } => "allow writes".to_string(),
+        MemberChange::AwaitVoters { voters } => format!("let writes wait for {voters} voters"),
     }
 }
 

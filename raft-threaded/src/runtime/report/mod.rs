@@ -217,6 +217,8 @@ fn cause_of_outage(troubles: Vec<HealthIssue>, view: &View<'_>) -> Option<String
             | HealthIssue::Recovering(_)
             | HealthIssue::ReceivingSnapshot
             | HealthIssue::LessRoom(_)
+            | HealthIssue::NotVotingYet
+            | HealthIssue::AwaitsVoters(_)
             | HealthIssue::OtherCluster(_)
             | HealthIssue::MissingEntry(_)
             | HealthIssue::Loading

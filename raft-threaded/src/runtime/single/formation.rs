@@ -111,6 +111,8 @@ impl<S: SendMachine, F: Front<S>> Single<S, F> {
             self.peers.stored.as_deref(),
         )?);
         self.follow_list(io);
+        // The guards are in force before the program goes on.
+        self.poll_formation(io);
         self.report_wait(None);
         Ok(())
     }
@@ -154,8 +156,7 @@ impl<S: SendMachine, F: Front<S>> Single<S, F> {
             self.take_formation_step(io, step);
         }
         self.report_wait(answers.failure);
-        self.report_other_clusters();
-        self.publish_report(io);
+        self.poll_formation(io);
     }
 
     fn take_formation_step(&mut self, io: &mut Io, step: FormationStep) {

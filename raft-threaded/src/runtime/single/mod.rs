@@ -13,12 +13,12 @@ use bytes::Bytes;
 use mio::Registry;
 use raft_core::record::{Kind, Note};
 use raft_core::replica::{
-    MachineFailure, Output, Replica, SnapshotBackoff, SnapshotJob, StateMachine,
+    Formation, MachineFailure, Output, Replica, SnapshotBackoff, SnapshotJob, StateMachine,
 };
 use raft_core::wal::{DiskError, LaneEvent, LogTask};
 use raft_core::{
-    Action, Body, Envelope, Input, Member, Observation, Options, Refusal, RequestId, RestoreError,
-    Restored, Span, Time,
+    Action, Body, Envelope, Event, Input, Member, Observation, Options, Refusal, RequestId,
+    RestoreError, Restored, Span, Time,
 };
 use tracing::{error, info};
 
@@ -93,6 +93,10 @@ impl<S: SendMachine, F: Front<S>> Single<S, F> {
         replica.compare_states(COMPARE_INTERVAL);
         if let Some(index) = verdict {
             replica.recall_verdict(index);
+        }
+        if let Some(input) = Formation::first_input(&replica.status(), formation.as_deref()) {
+            let at = clock::now();
+            replica.handle(Event { at, input });
         }
         let (outlet, calls) = inbox(CALLS_WAITING, wakeup);
         let outlet = CallOutlet { outlet, to };

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use raft_core::replica::{SnapshotRefusal, StateMachine};
 use raft_core::wal::SnapshotError;
-use raft_core::{ClusterId, EntryId, Index, MembershipChange, NodeId, Term};
+use raft_core::{ClusterId, EntryId, Index, MemberChange, MembershipChange, NodeId, Term};
 
 use crate::server::client::Client;
 use crate::storage::folder::backup::{BackupError, save_backup, save_export};
@@ -79,6 +79,18 @@ impl<S: StateMachine> Client<S> {
     /// As [`Client::change_membership`].
     pub fn demote(&self, node: NodeId) -> Result<EntryId, ClientError> {
         self.requests.demote(node).wait()
+    }
+
+    /// Ends the wait of writes after an import or a restore, although no majority of the
+    /// [listed nodes](crate::Server::set_peers) has become voters. An acknowledged write may then
+    /// have a single copy.
+    ///
+    /// # Errors
+    ///
+    /// As [`Client::change_membership`].
+    pub fn allow_writes(&self) -> Result<EntryId, ClientError> {
+        let change = MemberChange::AwaitVoters { voters: 0 };
+        self.change_membership(MembershipChange::new([change]))
     }
 
     /// Changes the address of a member, after checking that the member answers there. With [`Force::Yes`] it skips

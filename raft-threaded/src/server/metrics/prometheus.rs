@@ -146,6 +146,8 @@ impl Flags {
                 HealthIssue::Halted(_)
                 | HealthIssue::MachineHangs
                 | HealthIssue::Loading
+                | HealthIssue::NotVotingYet
+                | HealthIssue::AwaitsVoters(_)
                 | HealthIssue::OtherCluster(_)
                 | HealthIssue::MissingEntry(_) => {}
                 HealthIssue::SlowLinks => flags.slow_links = true,

@@ -49,6 +49,7 @@ pub(crate) fn why_not_ready(
 pub(crate) fn caveat(troubles: &[HealthIssue]) -> Option<&HealthIssue> {
     troubles.iter().find(|trouble| match trouble {
         HealthIssue::OtherCluster(_)
+        | HealthIssue::AwaitsVoters(_)
         | HealthIssue::WritesFail(_)
         | HealthIssue::StatesDiffer(_) => true,
         // Scripts wait for a plain `ok`, and these are a matter for metrics.
@@ -77,6 +78,7 @@ pub(crate) fn caveat(troubles: &[HealthIssue]) -> Option<&HealthIssue> {
         | HealthIssue::MissingEntry(_)
         | HealthIssue::Loading
         | HealthIssue::RestoreFails(_)
+        | HealthIssue::NotVotingYet
         | HealthIssue::RefusesClients => false,
     })
 }
@@ -121,6 +123,8 @@ fn explain(trouble: &HealthIssue, status: &ServerStatus) -> String {
             status.data_limit_bytes.unwrap_or(0)
         ),
         HealthIssue::Twin(_)
+        | HealthIssue::NotVotingYet
+        | HealthIssue::AwaitsVoters(_)
         | HealthIssue::OtherCluster(_)
         | HealthIssue::MissingEntry(_)
         | HealthIssue::MachineHangs

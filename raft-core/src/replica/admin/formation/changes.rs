@@ -32,6 +32,11 @@ impl Round<'_> {
         silence: Span,
     ) -> Vec<Vec<MemberChange>> {
         let mut changes = alloc::vec![self.new_addresses(status, unconfirmed)];
+        // The list has become shorter while writes were waiting.
+        let voters = self.list.majority();
+        if status.configuration.awaited_voters > voters {
+            changes.push(alloc::vec![MemberChange::AwaitVoters { voters }]);
+        }
         let reports = self.reports.values();
         changes.extend(reports.filter_map(|report| self.replacement(status, report, silence)));
         let additions = self.additions(status);
@@ -80,7 +85,8 @@ impl Round<'_> {
         if is_due { moves } else { Vec::new() }
     }
 
-    /// Returns the change that replaces the lost store of a member with the one that has answered.
+    /// Returns the change that makes the store that has answered the only one of its node. That
+    /// replaces a lost store, and finishes or undoes a replacement that an earlier leader began.
     fn replacement(
         &self,
         status: &Status<'_>,
@@ -89,17 +95,24 @@ impl Round<'_> {
     ) -> Option<Vec<MemberChange>> {
         let configuration = status.configuration;
         let new = report.member;
-        let old = configuration
-            .member_of(new.node)
-            .filter(|old| *old != new)?;
-        let address = configuration.addresses.get(&old)?;
-        let mut stores = configuration.stores_of(new.node).into_iter();
-        let is_lost = stores.all(|store| store == new || is_silent(status, store, silence));
+        let stores = configuration.stores_of(new.node);
+        if stores.iter().all(|store| *store == new) {
+            return None;
+        }
+        let present = configuration.member_of(new.node)?;
+        let address = configuration.addresses.get(&present)?;
+        let is_lost = |store: &Member| *store == new || is_silent(status, *store, silence);
         // The address may have passed to a node of another deployment, which has another list.
         let is_in_its_place =
             self.list.address(new.node) == Some(address) && report.list == self.own.list;
-        let is_empty = report.is_newcomer_to(self.own.cluster);
-        if !(self.own.replaces_lost && is_lost && is_in_its_place && is_empty) {
+        // A store of this cluster is the old one, if its volume came back after the replacement.
+        let is_free = report.is_newcomer_to(self.own.cluster) || report.cluster == self.own.cluster;
+        // With two stores, an operator or an earlier leader has ordered the replacement.
+        let is_allowed = self.own.replaces_lost || stores.len() > 1;
+        // The voter was taken for lost, and is back before it has lost its vote.
+        let is_back = configuration.voters.contains(&new);
+        let takes_over = is_back || (is_allowed && is_in_its_place && is_free);
+        if !(takes_over && stores.iter().all(is_lost)) {
             return None;
         }
         let change = Admin::replacement(status, new, address.clone());

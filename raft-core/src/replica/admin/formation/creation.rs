@@ -2,7 +2,8 @@
 //!
 //! The first listed node proposes the seats once all nodes are blank and unbound. Each store binds
 //! itself durably to the first seats that include it. The cluster starts once every seat is bound
-//! or its disk is lost.
+//! or its disk is lost. The new disk of such a node first records the seats as their witness, so
+//! that it refuses `init` as the bound stores do.
 //!
 //! Invariant: a store is bound to one set of seats at most, and no cluster starts without each
 //! store that still exists. So a store that lasts takes part in one cluster only, however old the
@@ -10,7 +11,7 @@
 
 use alloc::vec::Vec;
 
-use crate::types::{ClusterId, NodeId};
+use crate::types::{ClusterId, Member, NodeId};
 
 use super::Round;
 use super::format::{Report, Seats, cluster_of};
@@ -21,8 +22,9 @@ use super::wait::FormationWait;
 pub(super) enum Creation {
     Bind(Seats),
     Start(Seats),
-    /// Remember that a cluster exists, and wait to get into it.
-    Join(FormationWait),
+    /// Remember that a cluster exists, and wait to get into it. The seats are those of that
+    /// cluster, if they are still its members.
+    Join(FormationWait, Option<Seats>),
     Wait(FormationWait),
 }
 
@@ -30,7 +32,7 @@ impl Round<'_> {
     /// Decides the next step of this node, which is blank.
     pub(super) fn decide_creation(&self) -> Creation {
         let mut members = self.reports.values().filter(|report| !report.is_blank());
-        if let Some(seats) = &self.own.seats
+        if let Some(seats) = self.own.binding()
             && members
                 .clone()
                 .any(|report| report.cluster == cluster_of(seats))
@@ -38,9 +40,12 @@ impl Round<'_> {
             return Creation::Start(seats.clone());
         }
         if let Some(member) = members.next() {
-            return Creation::Join(self.wait_for_cluster(member));
+            let seats: Seats = member.members.iter().copied().collect();
+            let is_only_cluster = members.all(|report| report.cluster == cluster_of(&seats));
+            let are_seats = member.cluster == cluster_of(&seats) && is_only_cluster;
+            return Creation::Join(self.wait_for_cluster(member), are_seats.then_some(seats));
         }
-        let decided = match &self.own.seats {
+        let decided = match self.own.binding() {
             _ if !self.own.forms_cluster => Err(FormationWait::Attachment),
             Some(seats) => self
                 .check_start(seats)
@@ -72,21 +77,33 @@ impl Round<'_> {
         }
     }
 
-    /// Returns the seats to which this unbound store binds itself.
+    /// Returns the seats to which this unbound store binds itself, or whose witness it becomes.
     fn choose_seats(&self) -> Result<Seats, FormationWait> {
         let own = self.own.member;
         let agreeing = self.reports.values().filter(|report| self.agrees(report));
-        let mut proposed = agreeing.filter_map(|report| report.seats.as_ref());
+        let mut proposed = agreeing.filter_map(Report::binding);
         if let Some(seats) = proposed.find(|seats| seats.contains(&own))
             && !self.own.has_seen_cluster
         {
             return Ok(seats.clone());
         }
+        let mut bindings = self.reports.values().filter_map(Report::binding);
+        let is_lost_seat = |seat: &Member| seat.node == own.node && *seat != own;
+        if let Some(seats) = bindings.find(|seats| seats.iter().any(is_lost_seat))
+            && !self.own.has_seen_cluster
+            && self.own.seats.is_none()
+        {
+            return Ok(seats.clone());
+        }
+        // These have a seat for an earlier disk of this node, and go on without it if they can.
+        let bound = self.nodes_where(|report| report.binding().is_some());
+        if let Some(seats) = self.own.seats.as_ref().filter(|_| !bound.is_empty()) {
+            self.check_start(seats)?;
+            return Err(FormationWait::Creation(bound));
+        }
         self.check_answers()?;
-        self.check_no_cluster_was_seen()?;
+        self.check_no_cluster_was_seen(None)?;
         self.check_agreement()?;
-        // These have a seat for an earlier disk of this node, and go on without it.
-        let bound = self.nodes_where(|report| report.seats.is_some());
         if !bound.is_empty() {
             return Err(FormationWait::Creation(bound));
         }
@@ -98,32 +115,57 @@ impl Round<'_> {
         Ok([own].into_iter().chain(others).collect())
     }
 
-    /// Checks that the cluster to which this store is bound may start.
+    /// Checks that the cluster of these seats may start.
     fn check_start(&self, seats: &Seats) -> Result<(), FormationWait> {
         self.check_answers()?;
-        self.check_no_cluster_was_seen()?;
-        let mut unbound = Vec::new();
-        let mut lost = Vec::new();
-        for seat in seats.iter().filter(|seat| **seat != self.own.member) {
-            // All listed nodes have answered, so the list has changed since the proposal.
-            let Some(report) = self.reports.get(&seat.node) else {
-                return Err(FormationWait::Unlisted(seat.node));
+        self.check_no_cluster_was_seen(Some(seats))?;
+        let unbound = self.unbound_seats(seats).map_err(|wait| {
+            // `init` is no way out while another attempt can still succeed.
+            let goes_on = |report: &Report| {
+                let binding = report.binding();
+                binding.is_some_and(|theirs| self.unbound_seats(theirs).is_ok())
             };
-            match &report.seats {
-                _ if report.member != *seat => lost.push(seat.node),
-                None => unbound.push(seat.node),
-                Some(theirs) if theirs == seats => {}
-                Some(_) => return Err(FormationWait::Interrupted(alloc::vec![seat.node])),
+            let others = self.nodes_where(goes_on);
+            if others.is_empty() {
+                wait
+            } else {
+                FormationWait::Creation(others)
             }
-        }
-        if 2 * lost.len() >= seats.len() {
-            return Err(FormationWait::Interrupted(lost));
-        }
+        })?;
         if !unbound.is_empty() {
             self.check_agreement()?;
             return Err(FormationWait::Creation(unbound));
         }
         Ok(())
+    }
+
+    /// Returns the nodes that have yet to record these seats, or why their cluster cannot start.
+    fn unbound_seats(&self, seats: &Seats) -> Result<Vec<NodeId>, FormationWait> {
+        let mut unbound = Vec::new();
+        let mut lost = Vec::new();
+        for seat in seats {
+            let own = Some(&self.own).filter(|own| own.member.node == seat.node);
+            // All listed nodes have answered, so the list has changed since the proposal.
+            let Some(report) = own.or(self.reports.get(&seat.node)) else {
+                return Err(FormationWait::Unlisted(seat.node));
+            };
+            let is_lost = report.member != *seat;
+            if is_lost {
+                lost.push(seat.node);
+            }
+            match report.binding() {
+                Some(theirs) if !is_lost && theirs != seats => {
+                    return Err(FormationWait::Interrupted(alloc::vec![seat.node]));
+                }
+                Some(_) => {}
+                None if is_lost && report.seats.is_some() => {}
+                None => unbound.push(seat.node),
+            }
+        }
+        if 2 * lost.len() >= seats.len() {
+            return Err(FormationWait::Interrupted(lost));
+        }
+        Ok(unbound)
     }
 
     /// Checks that all listed nodes have answered. A silent one may have data.
@@ -144,9 +186,14 @@ impl Round<'_> {
 
     /// Checks that the nodes are blank because they are new. If the only member of a cluster loses
     /// its disk before the others have its data, all nodes are blank, too.
-    fn check_no_cluster_was_seen(&self) -> Result<(), FormationWait> {
+    ///
+    /// A witness that has seen only the cluster of `seats` does not keep that one from going on.
+    fn check_no_cluster_was_seen(&self, seats: Option<&Seats>) -> Result<(), FormationWait> {
+        let is_witness = |report: &Report| {
+            seats.is_some() && report.seats.as_ref() == seats && report.binding().is_none()
+        };
         let mut reports = self.reports.values().chain([&self.own]);
-        match reports.find(|report| report.has_seen_cluster) {
+        match reports.find(|report| report.has_seen_cluster && !is_witness(report)) {
             Some(report) => Err(FormationWait::MissingCluster(report.member.node)),
             None => Ok(()),
         }

@@ -1,6 +1,7 @@
 //! The formats of a formation: the durable record, and the report to other nodes.
 //!
-//! Both are a byte with the version, the encoded fields, and a CRC-32 of these.
+//! Both are a byte with the version, the encoded fields, and a CRC-32 of these. Version 2 of the
+//! record adds an index. A blank store has none and writes version 1, which 0.1.2 needs to start.
 
 use alloc::collections::BTreeSet;
 use alloc::string::String;
@@ -11,9 +12,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::codec::{decode_value, encode_value, value_bytes};
 use crate::membership::versions::Versions;
-use crate::types::{ClusterId, Member, NodeId, StorageId};
+use crate::types::{ClusterId, Index, Member, NodeId, StorageId};
 
-const VERSION: u8 = 1;
+const FIRST_VERSION: u8 = 1;
+const RECORD_WITH_INDEX: u8 = 2;
 
 /// The parameters of the hash function FNV-1a with 128 bits.
 const FNV_OFFSET_BASIS: u128 = 0x6c62_272e_07bb_0142_62b8_2175_6295_c58d;
@@ -29,12 +31,17 @@ pub(super) struct Record {
     pub(super) store: StorageId,
     /// Whether the store was blank when it got a list, and has not been a voter since.
     pub(super) is_new: bool,
-    /// The only cluster that this store may help to create. It never changes once it is set.
+    /// The only cluster that this store may help to create. It never changes if it includes the
+    /// store. Otherwise the store is a witness: the seat of its node is that of a lost disk.
     pub(super) seats: Option<Seats>,
     /// Whether the store has learned of a cluster while it was blank. It then creates none.
     pub(super) has_seen_cluster: bool,
     /// The listed nodes that are or have been voters of this store's cluster.
     pub(super) past_voters: BTreeSet<NodeId>,
+    /// The last configuration whose voters were recorded. Nodes that have left the list since then
+    /// must not be learned from the log again.
+    #[serde(skip)]
+    pub(super) learned_until: Index,
 }
 
 impl Record {
@@ -45,7 +52,25 @@ impl Record {
             seats: None,
             has_seen_cluster: false,
             past_voters: BTreeSet::new(),
+            learned_until: Index(0),
         }
+    }
+
+    pub(super) fn encode(&self) -> Vec<u8> {
+        if self.learned_until == Index(0) {
+            return encode(FIRST_VERSION, self);
+        }
+        encode(RECORD_WITH_INDEX, &(self, self.learned_until))
+    }
+
+    pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
+        let Some((record, learned_until)) = decode(RECORD_WITH_INDEX, bytes) else {
+            return decode(FIRST_VERSION, bytes);
+        };
+        Some(Self {
+            learned_until,
+            ..record
+        })
     }
 }
 
@@ -72,19 +97,37 @@ pub(super) struct Report {
 }
 
 impl Report {
+    pub(super) fn encode(&self) -> Vec<u8> {
+        encode(FIRST_VERSION, self)
+    }
+
+    pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
+        decode(FIRST_VERSION, bytes)
+    }
+
+    /// Returns the seats to which the store is bound, unless it is only their witness.
+    pub(super) fn binding(&self) -> Option<&Seats> {
+        let seats = self.seats.as_ref();
+        seats.filter(|seats| seats.contains(&self.member))
+    }
+
     pub(super) fn is_blank(&self) -> bool {
         self.cluster == ClusterId::NONE
     }
 
     /// Returns whether the store is free to take a place in this cluster. It is not blank any more
     /// if an earlier attempt to add it was interrupted.
+    ///
+    /// A blank store must have found a cluster through its own list. Otherwise it may belong to
+    /// another deployment with the same names, which the attempt would keep from forming.
     pub(super) fn is_newcomer_to(&self, cluster: ClusterId) -> bool {
-        self.is_new && (self.is_blank() || self.cluster == cluster)
+        let has_found_cluster = self.is_blank() && self.has_seen_cluster;
+        self.is_new && (has_found_cluster || self.cluster == cluster)
     }
 }
 
-pub(super) fn encode(value: &impl Serialize) -> Vec<u8> {
-    let mut bytes = alloc::vec![VERSION];
+fn encode(version: u8, value: &impl Serialize) -> Vec<u8> {
+    let mut bytes = alloc::vec![version];
     encode_value(value, &mut bytes);
     let checksum = crc32fast::hash(&bytes);
     bytes.extend_from_slice(&checksum.to_le_bytes());
@@ -92,12 +135,12 @@ pub(super) fn encode(value: &impl Serialize) -> Vec<u8> {
 }
 
 /// Returns `None` if the bytes are damaged, or have another version.
-pub(super) fn decode<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Option<T> {
+fn decode<T: Serialize + DeserializeOwned>(version: u8, bytes: &[u8]) -> Option<T> {
     let (checked, checksum) = bytes.split_last_chunk()?;
     if crc32fast::hash(checked) != u32::from_le_bytes(*checksum) {
         return None;
     }
-    decode_value(checked.strip_prefix(&[VERSION])?).ok()
+    decode_value(checked.strip_prefix(&[version])?).ok()
 }
 
 /// Returns a hash that is the same on all platforms and in all releases.
@@ -124,18 +167,19 @@ mod tests {
             seats: Some([1, 2].map(Member::of).to_vec()),
             has_seen_cluster: false,
             past_voters: [NodeId(3)].into(),
+            learned_until: Index(0),
         }
     }
 
     /// Nodes of different releases must read each other's records, and derive the same cluster.
     #[test]
     fn version_1_keeps_its_bytes_and_its_cluster_ids() {
-        let bytes = encode(&record());
+        let bytes = record().encode();
         assert_eq!(
             bytes[..bytes.len() - 4],
             [1, 1, 1, 1, 2, 1, 1, 2, 2, 0, 1, 3]
         );
-        assert_eq!(decode(&bytes), Some(record()));
+        assert_eq!(Record::decode(&bytes), Some(record()));
         let seats = record().seats.unwrap();
         assert_eq!(
             cluster_of(&seats),
@@ -144,13 +188,28 @@ mod tests {
     }
 
     #[test]
+    fn version_2_appends_the_index() {
+        let learned_until = Index(9);
+        let record = Record {
+            learned_until,
+            ..record()
+        };
+        let bytes = record.encode();
+        assert_eq!(
+            bytes[..bytes.len() - 4],
+            [2, 1, 1, 1, 2, 1, 1, 2, 2, 0, 1, 3, 9]
+        );
+        assert_eq!(Record::decode(&bytes), Some(record));
+    }
+
+    #[test]
     fn a_damaged_or_truncated_record_is_refused() {
-        let bytes = encode(&record());
+        let bytes = record().encode();
         for place in 0..bytes.len() {
             let mut damaged = bytes.clone();
             damaged[place] ^= 1;
-            assert_eq!(decode::<Record>(&damaged), None);
-            assert_eq!(decode::<Record>(&bytes[..place]), None);
+            assert_eq!(Record::decode(&damaged), None);
+            assert_eq!(Record::decode(&bytes[..place]), None);
         }
     }
 }

@@ -1,7 +1,8 @@
 //! Forms a cluster from a list of peers, and keeps its members and addresses in line with the list.
 //!
 //! A node works in rounds: it asks the listed nodes for their reports, and decides on the answers.
-//! Read first: `creation.rs` for a blank store, and `changes.rs` for a leader.
+//! Read first: `creation.rs` for a blank store, and `changes.rs` for a leader. `learning.rs` keeps
+//! the record up to date, and derives the limits for the node from it.
 //!
 //! Invariant: only the answers of one round count, and a report tells of no binding before it is
 //! durable.
@@ -9,6 +10,7 @@
 mod changes;
 mod creation;
 mod format;
+mod learning;
 pub(crate) mod wait;
 
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -19,11 +21,12 @@ use crate::action::RoleKind;
 use crate::event::Input;
 use crate::membership::change::{MemberChange, MembershipChange};
 use crate::membership::configuration::Configuration;
+use crate::membership::guards::Guards;
 use crate::membership::peer_list::{PeerList, PeerListError};
 use crate::membership::versions::Versions;
 use crate::node::Status;
 use crate::options::Options;
-use crate::types::{ClusterId, Member, NodeId, Span, Term, Time};
+use crate::types::{ClusterId, Member, NodeId, Span, Time};
 use crate::wal::DiskError;
 
 use self::changes::is_silent;
@@ -64,8 +67,13 @@ pub struct Formation {
     idle_rounds: u32,
     attempts: Attempts,
     wait: Option<FormationWait>,
-    /// The nodes that have answered as members of another cluster in the last round.
+    /// The nodes whose last answer was that of a member of another cluster.
     in_other_clusters: Vec<NodeId>,
+    /// The voters that a new import needs, until its configuration has that number.
+    awaited_voters: u32,
+    guards: Guards,
+    /// The guards that the node has.
+    given_guards: Option<Guards>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -151,14 +159,20 @@ impl Formation {
     ) -> Result<Self, PeerListError> {
         let own = status.identity.member;
         list.check(own.node)?;
-        let decoded = stored.and_then(format::decode::<Record>);
+        let decoded = stored.and_then(Record::decode);
         // A member learns the past voters again from the others.
         if stored.is_some() && decoded.is_none() && is_blank(status) {
             return Err(PeerListError::DamagedRecord);
         }
+        // With a record, it had a list before, so this one may be a longer one.
+        let is_first_list = decoded.as_ref().is_none_or(|old| old.store != own.store);
+        let must_wait = is_first_list && status.is_unused_import() && list.majority() > 1;
         let durable = decoded.unwrap_or(Record::empty(own.store));
         let mut formation = Self {
             own_node: own.node,
+            awaited_voters: if must_wait { list.majority() } else { 0 },
+            guards: Guards::NONE,
+            given_guards: None,
             unconfirmed: list.iter().map(|(node, _)| node).collect(),
             list,
             versions,
@@ -175,16 +189,29 @@ impl Formation {
             wait: None,
             in_other_clusters: Vec::new(),
         };
-        formation.observe(status);
         let others = formation.others().into_iter().map(|(node, _)| node);
         formation.wait = Some(FormationWait::Answers(others.collect()));
+        formation.observe(status);
         Ok(formation)
+    }
+
+    /// Returns an input for a replica that runs before it gets its list, or without one. A store
+    /// that the `stored` record binds to a cluster then refuses `Input::Init` from the start.
+    #[must_use]
+    pub fn first_input(status: &Status<'_>, stored: Option<&[u8]>) -> Option<Input> {
+        let record = stored.and_then(Record::decode)?;
+        let is_own = record.store == status.identity.member.store && is_blank(status);
+        let guards = Guards {
+            is_bound: true,
+            ..Guards::NONE
+        };
+        (is_own && record.seats.is_some()).then_some(Input::Guard(guards))
     }
 
     /// Returns the present answer to the question of another node.
     #[must_use]
     pub fn report(&self, status: &Status<'_>) -> Vec<u8> {
-        format::encode(&self.own_report(status))
+        self.own_report(status).encode()
     }
 
     /// Returns the latest configuration with the addresses that the transport has to use: listed
@@ -227,15 +254,20 @@ impl Formation {
             Phase::Asking { .. } => None,
         };
         let store = self.needs_store().then_some(self.store_at);
-        round.into_iter().chain(store).min()
+        let guards = (self.given_guards != Some(self.guards)).then_some(Time(0));
+        round.into_iter().chain(store).chain(guards).min()
     }
 
     /// Returns the next step that is due. Call it until it returns `None`.
     pub fn poll(&mut self, now: Time, status: &Status<'_>) -> Option<FormationStep> {
         self.observe(status);
+        // This comes first, so that the node refuses `init` before others learn of its binding.
+        if self.given_guards.replace(self.guards) != Some(self.guards) {
+            return Some(FormationStep::Input(Input::Guard(self.guards)));
+        }
         if self.needs_store() && self.store_at <= now {
             self.storing = Some(self.record.clone());
-            return Some(FormationStep::Store(format::encode(&self.record)));
+            return Some(FormationStep::Store(self.record.encode()));
         }
         if !matches!(self.phase, Phase::Pausing { until } if until <= now) {
             return None;
@@ -243,6 +275,7 @@ impl Formation {
         if !self.has_questions(status) {
             self.attempts = Attempts::default();
             self.in_other_clusters.clear();
+            self.update_guards(status);
             let until = now + self.election_timeout;
             self.phase = Phase::Pausing { until };
             return None;
@@ -274,17 +307,19 @@ impl Formation {
         }
         let decoded = answers
             .iter()
-            .map(|(node, bytes)| (*node, format::decode(bytes)));
+            .map(|(node, bytes)| (*node, Report::decode(bytes)));
         let reports: Vec<(NodeId, Report)> = decoded
             .filter_map(|(node, report)| Some((node, report?)))
             .collect();
-        self.in_other_clusters = in_other_clusters(status, &reports);
-        if is_blank(status) {
-            self.observe(status);
-            return self.create(status, reports);
-        }
-        self.learn_past_voters(status, &reports);
-        self.change_members(now, status, reports)
+        self.observe(status);
+        let step = if is_blank(status) {
+            self.create(status, reports)
+        } else {
+            self.learn_from_members(status, &reports);
+            self.change_members(now, status, reports)
+        };
+        self.update_guards(status);
+        step
     }
 
     /// Takes the result of [`FormationStep::Store`].
@@ -301,39 +336,9 @@ impl Formation {
         }
     }
 
-    /// Learns from the committed configurations of the log. Call it after each
-    /// `Observation::Configuration`, because the log may be compacted before the next poll.
-    pub fn observe(&mut self, status: &Status<'_>) {
-        let own = status.identity.member;
-        if self.record.store != own.store {
-            self.record = Record::empty(own.store);
-        }
-        self.record.is_new |= is_blank(status);
-        // Only a member can have raised the term.
-        self.record.has_seen_cluster |= is_blank(status) && status.term > Term(0);
-        // Earlier ones may be those of another cluster, after `Solo` or the restore of a backup.
-        let committed = status.committed_configurations();
-        for configuration in committed.skip_while(|configuration| !configuration.contains(own)) {
-            let voters = configuration.voters.iter().map(|voter| voter.node);
-            self.record.past_voters.extend(voters);
-            self.record.is_new &= !configuration.is_voter(own);
-        }
-        let list = &self.list;
-        self.record
-            .past_voters
-            .retain(|node| list.address(*node).is_some());
-        if status.configured.index <= status.commit_index {
-            for (member, address) in &status.configuration.addresses {
-                let is_current = status.configuration.member_of(member.node) == Some(*member);
-                if is_current && list.address(member.node) == Some(address) {
-                    self.unconfirmed.remove(&member.node);
-                }
-            }
-        }
-    }
-
     fn needs_store(&self) -> bool {
-        self.storing.is_none() && self.record != self.durable
+        // A restart takes a record as the sign that the wait for voters is settled.
+        self.storing.is_none() && self.record != self.durable && self.awaited_voters == 0
     }
 
     fn pause(&mut self, now: Time, election_timeouts: u64) {
@@ -406,9 +411,12 @@ impl Formation {
                 self.list.replaces_lost && is_silent(status, *member, self.request_timeout);
             let has_address = configuration.addresses.contains_key(member);
             let is_listed = self.list.address(member.node).is_some();
-            is_listed && (is_lost || !has_address || self.unconfirmed.contains(&member.node))
+            let has_two_stores = configuration.stores_of(member.node).len() > 1;
+            let is_unconfirmed = !has_address || self.unconfirmed.contains(&member.node);
+            is_listed && (is_lost || has_two_stores || is_unconfirmed)
         };
-        lacks_voters || configuration.members().iter().any(needs_change)
+        let awaits_voters = configuration.awaited_voters > 0;
+        lacks_voters || awaits_voters || configuration.members().iter().any(needs_change)
     }
 
     /// Takes the next step of a blank store.
@@ -422,8 +430,8 @@ impl Formation {
         let versions = round.shared_versions();
         match round.decide_creation() {
             // This counts during a write, too: the member may never answer again.
-            Creation::Join(wait) => {
-                self.record.has_seen_cluster = true;
+            Creation::Join(wait, seats) => {
+                self.note_cluster(status, seats);
                 let writes_fail = !is_durable && matches!(self.wait, Some(FormationWait::Disk(_)));
                 if !writes_fail {
                     let joining = wait.cluster().filter(|_| status.leader.is_some());
@@ -446,7 +454,6 @@ impl Formation {
                 None
             }
             Creation::Start(voters) => {
-                // A store that has heard from the leader ignores the input, and gets a snapshot.
                 let cluster = cluster_of(&voters);
                 self.wait = Some(FormationWait::Admission(cluster));
                 Some(FormationStep::Input(Input::Bootstrap {
@@ -463,17 +470,6 @@ impl Formation {
             self.idle_rounds = 0;
         }
         self.wait = Some(wait);
-    }
-
-    fn learn_past_voters(&mut self, status: &Status<'_>, reports: &[(NodeId, Report)]) {
-        self.observe(status);
-        for (_, report) in reports {
-            if report.cluster == status.identity.cluster {
-                let voters = report.past_voters.iter().copied();
-                let listed = voters.filter(|node| self.list.address(*node).is_some());
-                self.record.past_voters.extend(listed);
-            }
-        }
     }
 
     /// Takes the next step of a leader. Changes that fail take turns, with growing pauses in which
@@ -515,18 +511,4 @@ impl Formation {
 
 fn is_blank(status: &Status<'_>) -> bool {
     status.identity.cluster == ClusterId::NONE
-}
-
-fn in_other_clusters(status: &Status<'_>, reports: &[(NodeId, Report)]) -> Vec<NodeId> {
-    if is_blank(status) {
-        return Vec::new();
-    }
-    let is_apart =
-        |report: &Report| !report.is_blank() && report.cluster != status.identity.cluster;
-    // Another node at a listed address tells nothing about the listed one.
-    let expected = reports
-        .iter()
-        .filter(|(node, report)| report.member.node == *node);
-    let apart = expected.filter(|(_, report)| is_apart(report));
-    apart.map(|(node, _)| *node).collect()
 }

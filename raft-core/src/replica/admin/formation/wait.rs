@@ -103,6 +103,14 @@ impl FormationWait {
             | Self::Disk(_) => None,
         }
     }
+
+    /// Returns whether the nodes cannot go on by themselves, so that the text advises `init`.
+    pub(super) const fn advises_init(&self) -> bool {
+        matches!(
+            self,
+            Self::Interrupted(_) | Self::Unlisted(_) | Self::MissingCluster(_)
+        )
+    }
 }
 
 fn names(nodes: &[NodeId]) -> String {

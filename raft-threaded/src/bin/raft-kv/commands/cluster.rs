@@ -196,6 +196,12 @@ fn change_role(verb: &str, arguments: Nodes, [one, several]: [&str; 2]) -> Resul
     arguments.to.change(order, arguments.expect, &done)
 }
 
+pub(crate) fn allow_writes(to: &Target) -> Result<(), Failure> {
+    to.order(&words("RAFT.ALLOWWRITES", None))?;
+    println!("writes no longer wait for voters");
+    Ok(())
+}
+
 pub(crate) fn set_address(arguments: Move) -> Result<(), Failure> {
     let NodeAddress { id, address } = arguments.place;
     let done = format!("peers reach node {id} at {address}");

@@ -146,10 +146,10 @@ fn serve(
 ) -> Result<(), Failure> {
     loop {
         let started = KvServer::start_with(options.clone(), &settings.limits())?;
-        started.scale_snapshot_distance(settings.snapshot_distance_factor())?;
         if let Some(list) = peer_list {
             started.set_peers(list.clone())?;
         }
+        started.scale_snapshot_distance(settings.snapshot_distance_factor())?;
         if settings.record_commands {
             started.record_commands()?;
         }

@@ -5,13 +5,14 @@ use raft_core::codec::UPGRADE_ADVICE;
 use super::{PASSWORD, TLS_CA};
 
 /// RESP commands, and the `raft-kv` commands that send them.
-const VERBS: [(&str, &str); 18] = [
+const VERBS: [(&str, &str); 19] = [
     ("RAFT.INIT", "init"),
     ("RAFT.ATTACH", "attach"),
     ("RAFT.REPLACE", "replace"),
     ("RAFT.DETACH", "detach"),
     ("RAFT.PROMOTE", "promote"),
     ("RAFT.DEMOTE", "demote"),
+    ("RAFT.ALLOWWRITES", "allow-writes"),
     ("RAFT.MOVE", "move"),
     ("RAFT.TRANSFER", "transfer"),
     ("RAFT.STEPDOWN", "step-down"),

@@ -69,6 +69,8 @@ const fn verdict(trouble: &HealthIssue) -> (&'static str, bool) {
         HealthIssue::WritesFail(_) => ("writes_fail", true),
         HealthIssue::StatesDiffer(_) => ("states_differ", true),
         HealthIssue::OtherCluster(_) => ("other_cluster", true),
+        HealthIssue::NotVotingYet => ("not_voting_yet", true),
+        HealthIssue::AwaitsVoters(_) => ("awaits_voters", true),
         HealthIssue::SnapshotsFail(_) => ("snapshots_fail", true),
         HealthIssue::DiskAlmostFull => ("disk_almost_full", true),
         HealthIssue::CannotRestart(_) => ("cannot_restart", true),
