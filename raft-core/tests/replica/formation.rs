@@ -190,6 +190,7 @@ fn a_single_voter_adds_two_nodes_in_one_change() {
     let answers = [2, 3].map(|node| {
         let mut blank = Listed::among(&nodes, node, ClusterId::NONE, Configuration::default());
         blank.ask(Some(Ok(())));
+        blank.hear(1, &leader);
         (
             NodeId(node),
             blank.formation.report(&blank.replica.status()),

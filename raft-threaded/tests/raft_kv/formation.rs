@@ -5,7 +5,8 @@ use std::fs;
 use raft_threaded::resp::Reply;
 
 use crate::support::{
-    Authority, Cluster, Node, check, done, eventually, free_port, get, run, set, wait_for_log,
+    Authority, Cluster, Node, ask, check, done, eventually, free_port, get, reply_to, run, set,
+    shown, wait_for_log,
 };
 
 /// Gives each node the list of all, in an order of its own.
@@ -80,6 +81,39 @@ fn a_node_with_an_unfinished_restore_forms_no_cluster() {
     fs::remove_dir(unfinished).unwrap();
     cluster.nodes.iter_mut().for_each(Node::start);
     cluster.nodes.iter().for_each(wait_until_member);
+}
+
+/// Reads of keys with a lifetime need the node's own commands, which must not wait with the writes.
+#[test]
+fn a_restored_node_with_a_list_answers_reads_and_lets_writes_wait_until_they_are_allowed() {
+    let mut cluster = Cluster::started(3).with_short_timeout();
+    set(&cluster, 0, "saved");
+    assert_eq!(
+        reply_to(&cluster, 0, &["EXPIRE", "saved", "1000"]),
+        "(integer) 1"
+    );
+    let backup = cluster.folder.path().join("backup").display().to_string();
+    done(&["backup", "--to", &cluster.nodes[0].to(), &backup]);
+    for node in &mut cluster.nodes {
+        node.stop();
+        fs::remove_dir_all(&node.data).unwrap();
+    }
+    let data = format!("--data={}", cluster.nodes[0].data.display());
+    done(&["restore", &data, &cluster.nodes[0].place(), &backup]);
+    give_list(&mut cluster, &["--form-cluster"]);
+    cluster.nodes[0].start();
+
+    check(&cluster, 0, "saved");
+    let refused = ask(&cluster, 0, &["SET", "a", "1"], |reply| Some(shown(&reply)));
+    assert!(
+        refused.contains("CLUSTERDOWN writes wait for voters"),
+        "{refused}"
+    );
+    let to = cluster.nodes[0].to();
+    let status = done(&["status", "--json", "--to", &to]);
+    assert!(status.contains("awaits_voters"), "{status}");
+    done(&["allow-writes", "--to", &to]);
+    set(&cluster, 0, "allowed");
 }
 
 /// The answers to the questions of a formation also cross encrypted connections.

@@ -11,8 +11,8 @@ use raft_core::{
     Bytes, ChangeRefusal, IdentityRefusal, NodeId, PeerList, PeerListError, Rejection, Span,
 };
 use raft_threaded::{
-    ClientError, Force, HealthIssue, Mailbox, PeersError, Server, StartError, Transport,
-    init_if_empty,
+    ClientError, Force, HealthIssue, ImportOptions, Mailbox, PeersError, Server, StartError,
+    Transport, import, init_if_empty,
 };
 use tempfile::TempDir;
 
@@ -72,6 +72,12 @@ impl Nodes {
 
     fn data(&self, node: NodeId) -> PathBuf {
         self.folder.path().join(format!("node-{node}"))
+    }
+
+    fn import(&self, node: NodeId) {
+        let place = (node, &*self.address(node));
+        let options = ImportOptions::default();
+        import(&self.data(node), place, &Counter::default(), &options).unwrap();
     }
 
     fn start_without_list(&mut self, node: NodeId) -> &Server<Counter> {
@@ -325,9 +331,86 @@ fn listed_nodes_of_different_clusters_report_each_other() {
     eventually("the troubles", || {
         (reports(&nodes, one, two) && reports(&nodes, two, one)).then_some(())
     });
+    let refused = nodes.servers[&one].client().propose(Serde(1));
+    assert_eq!(refused, Err(Rejection::OtherCluster(two).into()));
     nodes.lose_disk(two);
     nodes.wait_until_complete(0);
     assert!(!reports(&nodes, one, two));
+}
+
+#[test]
+fn after_solo_a_node_takes_writes_beside_the_old_cluster() {
+    let [one, two, _] = THREE;
+    let nodes = Nodes::new(None).form();
+    let server = &nodes.servers[&one];
+    let cluster = server.status().unwrap().node.identity.cluster;
+    server.client().solo(cluster, Force::Yes).unwrap();
+    eventually("the trouble", || {
+        let troubles = server.status()?.troubles();
+        troubles
+            .contains(&HealthIssue::OtherCluster(two))
+            .then_some(())
+    });
+    assert_eq!(server.client().propose(Serde(1)).map(|(sum, _)| sum), Ok(8));
+}
+
+/// Regression: the node acknowledged writes with one copy, and reported no trouble.
+#[test]
+fn an_imported_node_takes_writes_alone_only_when_an_operator_allows_it() {
+    let [one, ..] = THREE;
+    let mut nodes = Nodes::new(None);
+    nodes.import(one);
+    nodes.start(one);
+    let client = nodes.servers[&one].client();
+    assert_eq!(sum(&client).0, 0);
+    let waits = Rejection::AwaitsVoters {
+        found: 1,
+        needed: 2,
+    };
+    assert_eq!(client.propose(Serde(1)), Err(waits.into()));
+    let troubles = client.status().unwrap().troubles();
+    assert_eq!(troubles, [HealthIssue::AwaitsVoters(2)]);
+    client.allow_writes().unwrap();
+    assert_eq!(client.propose(Serde(1)).map(|(sum, _)| sum), Ok(1));
+}
+
+#[test]
+fn a_first_list_makes_writes_wait_only_if_the_import_has_taken_none() {
+    let [one, ..] = THREE;
+    for has_served in [false, true] {
+        let mut nodes = Nodes::new(None);
+        nodes.import(one);
+        let client = nodes.start_without_list(one).client();
+        assert_eq!(sum(&client).0, 0);
+        if has_served {
+            add(&client, 1);
+        }
+        nodes.servers.clear();
+        nodes.start(one);
+        let troubles = nodes.servers[&one].status().unwrap().troubles();
+        let waits = troubles.contains(&HealthIssue::AwaitsVoters(2));
+        assert_eq!(waits, !has_served);
+    }
+}
+
+/// A program gives its list only after the start, and an old start script may come first.
+#[test]
+fn a_bound_store_refuses_init_also_without_its_list() {
+    let [one, _, three] = THREE;
+    let mut nodes = Nodes::new(None);
+    nodes.start_without_list(three);
+    // The node answers, but cannot store its record.
+    fs::create_dir(nodes.data(three).join("formation-next")).unwrap();
+    THREE[..2].iter().for_each(|node| nodes.start(*node));
+    nodes.servers[&three].set_peers(nodes.list()).unwrap();
+    nodes.wait_for(one, |wait| *wait == FormationWait::Creation(vec![three]));
+    let forming = Err(Rejection::Identity(IdentityRefusal::Forming).into());
+    let address = nodes.address(one);
+    assert_eq!(nodes.servers[&one].client().init(one, &address), forming);
+
+    nodes.servers.clear();
+    let client = nodes.start_without_list(one).client();
+    assert_eq!(client.init(one, address), forming);
 }
 
 #[test]

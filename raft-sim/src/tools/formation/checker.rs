@@ -12,6 +12,12 @@ use super::Rule;
 pub(super) struct Checker {
     /// The first cluster that any node has belonged to.
     pub(super) cluster: Option<ClusterId>,
+    /// The first voters of that cluster.
+    pub(super) first_voters: Vec<Member>,
+    /// The largest number of voters that a configuration has had.
+    voters_max: usize,
+    /// The number of voters that writes have to wait for.
+    pub(super) awaited_voters: usize,
     /// Each node, with the nodes of each list that it was given.
     lists: BTreeSet<(NodeId, Vec<NodeId>)>,
     /// The node that an operator has detached, and the entry that did it.
@@ -60,6 +66,7 @@ impl Checker {
     }
 
     pub(super) fn check_first_voters(&mut self, voters: &[Member]) {
+        self.first_voters = voters.to_vec();
         let nodes: Vec<NodeId> = voters.iter().map(|voter| voter.node).collect();
         for node in &nodes {
             if !self.lists.contains(&(*node, nodes.clone())) {
@@ -69,7 +76,16 @@ impl Checker {
         }
     }
 
+    pub(super) fn check_acknowledged(&mut self, number: u64) {
+        self.acknowledged.insert(number);
+        if self.voters_max < self.awaited_voters {
+            let text = format!("write {number} is acknowledged by too few voters");
+            self.fail(Rule::WritesWait, text);
+        }
+    }
+
     pub(super) fn check_configuration(&mut self, id: EntryId, configuration: &Configuration) {
+        self.voters_max = self.voters_max.max(configuration.voters.len());
         if let Some((node, detached_by)) = self.detached
             && id.term >= detached_by.term
             && id.index > detached_by.index

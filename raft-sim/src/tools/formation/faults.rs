@@ -1,9 +1,7 @@
 //! The plan of a seed, and its faults and requests.
 
 use raft_core::replica::Serde;
-use raft_core::{
-    Configuration, MemberChange, MembershipChange, NodeId, RequestId, RoleKind, Span, Time,
-};
+use raft_core::{MemberChange, MembershipChange, NodeId, RequestId, RoleKind, Span};
 
 use super::seconds;
 use super::world::{Machine, World};
@@ -19,9 +17,13 @@ pub(super) struct Plan {
     /// until the keeper knows of that cluster.
     pub(super) importer: Option<NodeId>,
     pub(super) replaces_lost: bool,
-    has_different_lists: bool,
-    /// Whether a disk is lost only while all other nodes are voters that have the data.
-    spares_majority: bool,
+    pub(super) has_different_lists: bool,
+    /// Whether a disk is lost only while all nodes say that they are ready.
+    pub(super) waits_for_ready: bool,
+    /// Whether an operator has yet to call `init` at a wrong moment.
+    pub(super) has_stray_init: bool,
+    /// Whether an operator removes nodes from the complete cluster, and adds them again.
+    pub(super) scales: bool,
     /// The probability of a fault right at a step of the formation.
     strike_percent: u64,
     /// The share of the faults of a machine that destroy its disk.
@@ -44,7 +46,9 @@ impl Plan {
             },
             replaces_lost: draw.percent(75),
             has_different_lists: draw.percent(25),
-            spares_majority: draw.percent(40),
+            waits_for_ready: draw.percent(40),
+            has_stray_init: draw.percent(30),
+            scales: draw.percent(50),
             strike_percent: draw.pick(&[0, 5, 15, 40]),
             disk_percent: draw.pick(&[10, 30, 60]),
             loss_percent: draw.pick(&[0, 0, 2, 10]),
@@ -60,9 +64,10 @@ impl Plan {
 
 impl World {
     pub(super) fn run_with_faults(&mut self) {
-        let until = Time(0) + self.plan.duration;
+        let until = self.now + self.plan.duration;
         while self.now < until && !self.checker.has_failed() {
             self.step();
+            self.mount_late();
             let at = self.draw_machine();
             // Each of these numbers comes about every 50 s.
             match self.draw.below(1_000) {
@@ -73,7 +78,8 @@ impl World {
                 19..40 => self.take_snapshot(at),
                 40..140 => self.write(at),
                 // Most other disks are lost before the cluster exists.
-                140..155 if self.has_spare_voter() && self.may_lose_disk(at) => self.lose_disk(at),
+                140..200 if self.are_all_ready() && self.may_lose_disk(at) => self.wipe(at),
+                200..220 => self.init_by_mistake(),
                 _ => {}
             }
         }
@@ -85,7 +91,8 @@ impl World {
         let needed = [Some(own), Some(self.plan.keeper), self.plan.importer];
         let is_listed =
             |node: &NodeId| !differs || needed.contains(&Some(*node)) || self.draw.percent(50);
-        self.plan.nodes().filter(is_listed).collect()
+        let deployed = self.plan.nodes().take(self.list_length);
+        deployed.filter(is_listed).collect()
     }
 
     /// May strike a node that has just taken a step, or another one that relies on the step.
@@ -156,8 +163,12 @@ impl World {
         }
     }
 
-    fn lose_disk(&mut self, at: usize) {
+    pub(super) fn lose_disk(&mut self, at: usize) {
         self.crash(at);
+        // A volume that came back now would cost a second voter its disk.
+        for machine in &mut self.machines {
+            machine.unmounted = None;
+        }
         let (member, disk) = self.new_store(self.machines[at].member.node, None);
         self.machines[at].member = member;
         self.machines[at].disk = disk;
@@ -166,22 +177,10 @@ impl World {
     }
 
     fn may_lose_disk(&self, at: usize) -> bool {
-        let is_spared = self.plan.spares_majority && !self.has_spare_voter();
+        let is_spared = self.plan.waits_for_ready && !self.are_all_ready();
         let node = self.machines[at].member.node;
         let is_only_evidence = Some(node) == self.plan.importer && !self.keeper_knows_cluster;
         node != self.plan.keeper && !is_spared && !is_only_evidence
-    }
-
-    fn has_spare_voter(&self) -> bool {
-        let is_complete = |configuration: &Configuration| {
-            let mut machines = self.machines.iter();
-            !configuration.is_joint() && machines.all(|peer| configuration.is_voter(peer.member))
-        };
-        let mut servers = self.machines.iter().map(|machine| machine.server.as_ref());
-        self.machines.len() >= 3
-            && servers.all(|server| {
-                server.is_some_and(|server| is_complete(server.replica.status().configuration))
-            })
     }
 
     fn cut_off(&mut self, at: usize) {

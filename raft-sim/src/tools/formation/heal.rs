@@ -3,7 +3,7 @@
 //! An operator acts only where the lists allow no automatic step.
 
 use raft_core::replica::{Admin, FormationWait};
-use raft_core::{ClusterId, Input, NodeId, RequestId, RoleKind, Status, StorageId, Term};
+use raft_core::{ClusterId, Configuration, Member, NodeId, RoleKind, Span, Status};
 
 use super::world::{Machine, World};
 use super::{Outcome, Rule, seconds};
@@ -14,11 +14,11 @@ const HEAL_SECONDS: u64 = 200;
 const SETTLE_SECONDS: u64 = 8;
 
 impl Machine {
-    fn status(&self) -> Option<Status<'_>> {
+    pub(super) fn status(&self) -> Option<Status<'_>> {
         Some(self.server.as_ref()?.replica.status())
     }
 
-    fn waiting_for(&self) -> Option<&FormationWait> {
+    pub(super) fn waiting_for(&self) -> Option<&FormationWait> {
         let server = self.server.as_ref()?;
         server.formation.waiting_for(&server.replica.status())
     }
@@ -29,10 +29,7 @@ impl World {
         self.end_faults();
         let mut outcome = Outcome::Formed;
         for second in 0..HEAL_SECONDS {
-            let until = self.now + seconds(1);
-            while self.now < until {
-                self.step();
-            }
+            self.run_for(seconds(1));
             if self.checker.has_failed() {
                 return outcome;
             }
@@ -46,8 +43,12 @@ impl World {
                 };
             }
             if second >= SETTLE_SECONDS {
-                if self.is_majority_lost() {
-                    return Outcome::MajorityLost;
+                if let Some(loss) = self.loss_of_majority() {
+                    if self.plan.waits_for_ready {
+                        let text = "disks were lost only while all were ready".to_string();
+                        self.checker.fail(Rule::ReadyIsSafe, text);
+                    }
+                    return loss;
                 }
                 outcome = outcome.max(self.operate());
             }
@@ -65,6 +66,17 @@ impl World {
         let nodes: Vec<String> = self.machines.iter().map(describe).collect();
         self.checker.fail(Rule::Completes, nodes.join("\n"));
         outcome
+    }
+
+    pub(super) fn run_for(&mut self, span: Span) {
+        let until = self.now + span;
+        while self.now < until {
+            self.step();
+        }
+    }
+
+    pub(super) fn has_store(&self, member: Member) -> bool {
+        self.machines.iter().any(|machine| machine.member == member)
     }
 
     fn end_faults(&mut self) {
@@ -146,29 +158,37 @@ impl World {
         self.checker.fail(Rule::KeepsWrites, text);
     }
 
-    /// Returns whether a cluster has existed, and no node of it can be elected any more.
-    fn is_majority_lost(&self) -> bool {
-        if self.checker.cluster.is_none() || self.lost_disks == 0 {
-            return false;
+    /// Returns the reason why the nodes are right to wait: a cluster has existed, and too many of
+    /// its voters have lost their disks. Every store that exists counts, whatever it has stored.
+    fn loss_of_majority(&self) -> Option<Outcome> {
+        self.checker.cluster?;
+        let first = Configuration::of_voters(self.checker.first_voters.iter().copied());
+        let statuses = self.machines.iter().filter_map(Machine::status);
+        let members: Vec<Status<'_>> = statuses
+            .filter(|status| status.identity.cluster != ClusterId::NONE)
+            .collect();
+        let latest = members.iter().max_by_key(|status| status.last);
+        let configuration = latest.map_or(&first, |status| status.configuration);
+        if configuration.reached(|voter| self.has_store(voter)) == Some(true) {
+            return None;
         }
-        let statuses: Vec<Status<'_>> = self.machines.iter().filter_map(Machine::status).collect();
+        // A node with an earlier configuration may still be elected, and drop the latest one.
         let can_win = |candidate: &Status<'_>| {
-            let ballot = |voter| {
-                let found = statuses
-                    .iter()
-                    .find(|status| status.identity.member == voter);
-                // A blank store that has heard from a leader has to wait for its snapshot.
-                found.is_some_and(|status| {
-                    let can_vote =
-                        status.identity.cluster != ClusterId::NONE || status.term == Term(0);
-                    can_vote && status.last <= candidate.last
-                })
+            let is_ahead = |voter| {
+                let mut ahead = members.iter().filter(|status| status.last > candidate.last);
+                ahead.any(|status| status.identity.member == voter)
             };
-            let own = candidate.identity.member;
-            candidate.configuration.is_voter(own)
+            let ballot = |voter| self.has_store(voter) && !is_ahead(voter);
+            candidate.configuration.is_voter(candidate.identity.member)
                 && candidate.configuration.reached(ballot) == Some(true)
         };
-        !statuses.iter().any(can_win)
+        if members.iter().any(can_win) {
+            None
+        } else if configuration.voters.len() == 1 && !configuration.is_joint() {
+            Some(Outcome::OnlyVoterLost)
+        } else {
+            Some(Outcome::MajorityLost)
+        }
     }
 
     /// Creates the cluster if a node asks for that, or replaces a lost disk.
@@ -192,24 +212,6 @@ impl World {
             }
         }
         Outcome::Formed
-    }
-
-    fn init(&mut self, at: usize) {
-        let store = StorageId(self.draw_id());
-        let input = Input::Init {
-            request: RequestId(self.next_id()),
-            cluster: ClusterId(self.draw_id()),
-            store,
-            address: self.machines[at].address.clone(),
-        };
-        self.tell(at, "is told to create a cluster");
-        let machine = &mut self.machines[at];
-        machine.member.store = store;
-        machine
-            .server
-            .as_mut()
-            .expect("it waits")
-            .input(self.now, input);
     }
 
     /// Requests the replacement of a node at any other one that knows an earlier store of it.

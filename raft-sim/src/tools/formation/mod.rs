@@ -2,8 +2,9 @@
 //!
 //! Each seed starts one to five nodes with the real `Formation`, replica and log. Nodes crash and
 //! lose their disks at random times and right at the steps of the formation. Answers come late,
-//! links are cut, lists differ, all addresses change, and an operator detaches nodes. One node
-//! keeps its disk. Then the faults end, and the run checks the [`Rule`]s.
+//! links are cut, lists differ, and all addresses change. An operator detaches nodes, wipes disks
+//! when all nodes are ready, mounts volumes late, calls `init` by mistake, and scales the cluster
+//! down and up. One node keeps its disk. Then the faults end, and the run checks the [`Rule`]s.
 //!
 //! ```
 //! let outcome = raft_sim::formation::run(7).expect("no rule is broken");
@@ -13,6 +14,7 @@
 mod checker;
 mod faults;
 mod heal;
+mod operator;
 mod server;
 mod world;
 
@@ -35,6 +37,10 @@ pub enum Rule {
     OnlyLostDisks,
     /// A node that was detached never becomes a member again.
     DetachedStays,
+    /// When all nodes are ready, all voters have their disks, so that one node may go.
+    ReadyIsSafe,
+    /// An imported cluster acknowledges no write before a majority of its list are voters.
+    WritesWait,
     /// After the faults, all other listed nodes are voters at their listed addresses.
     Completes,
     /// Each of them has all acknowledged writes.
@@ -68,8 +74,12 @@ pub enum Outcome {
     ReplacedByOperator,
     /// Lost disks have interrupted its creation. A node said so, and an operator created it.
     CreatedByOperator,
-    /// A majority of the voters has lost its data, so the nodes wait.
+    /// It is complete after an operator has removed nodes, and has added them again.
+    Scaled,
+    /// At least half of the voters have lost their disks, so the nodes wait.
     MajorityLost,
+    /// The only voter has lost its disk, so the nodes wait instead of forming an empty cluster.
+    OnlyVoterLost,
 }
 
 impl Rule {
@@ -81,6 +91,8 @@ impl Rule {
             Self::AgreedList => "agreed list",
             Self::OnlyLostDisks => "only lost disks",
             Self::DetachedStays => "detached stays",
+            Self::ReadyIsSafe => "ready is safe",
+            Self::WritesWait => "writes wait",
             Self::Completes => "completes",
             Self::KeepsWrites => "keeps writes",
             Self::NoPanic => "no panic",
@@ -101,7 +113,11 @@ impl fmt::Display for Outcome {
             Self::Replaced => "complete after automatic replacements",
             Self::ReplacedByOperator => "complete after replacements by an operator",
             Self::CreatedByOperator => "complete after an operator created the cluster",
-            Self::MajorityLost => "waiting, because a majority has lost its data",
+            Self::Scaled => "complete after scaling down and up",
+            Self::MajorityLost => {
+                "waiting, because at least half of the voters have lost their disks"
+            }
+            Self::OnlyVoterLost => "waiting, because the only voter has lost its disk",
         })
     }
 }
@@ -115,7 +131,8 @@ pub fn run(seed: u64) -> Result<Outcome, Failure> {
     let mut world = World::new(seed);
     let ended = caught(|| {
         world.run_with_faults();
-        world.heal()
+        let outcome = world.heal();
+        world.scale(outcome)
     });
     let outcome = ended.unwrap_or_else(|panic| {
         world.checker.fail(Rule::NoPanic, panic);

@@ -3,10 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 
-use raft_core::replica::{Applied, Formation, Output, Replica, Serde, SnapshotDone, StateMachine};
+use raft_core::replica::{
+    Applied, Formation, HealthIssue, Output, Replica, Serde, SnapshotDone, StateMachine,
+};
 use raft_core::wal::{SnapshotStore, Wal, WalOptions};
 use raft_core::{Action, Bytes, ClusterId, Event, Input, Member, NodeId, Options, PeerList, Time};
 
+use super::seconds;
 use crate::base::disk::MemoryDisk;
 
 /// The error of a disk whose power has failed.
@@ -48,6 +51,13 @@ impl StateMachine for Numbers {
     }
 }
 
+pub(super) fn log_options() -> WalOptions {
+    WalOptions {
+        segment_bytes: 64 << 10,
+        ..WalOptions::default()
+    }
+}
+
 /// The questions of a round, while their answers arrive.
 pub(super) struct OpenRound {
     /// Unique in a run, so that no answer reaches a later round or process.
@@ -82,11 +92,7 @@ impl Server {
         list: PeerList,
         seed: u64,
     ) -> Result<Self, Crash> {
-        let log_options = WalOptions {
-            segment_bytes: 64 << 10,
-            ..WalOptions::default()
-        };
-        let (log, restored) = Wal::recover(disk.clone(), log_options)?;
+        let (log, restored) = Wal::recover(disk.clone(), log_options())?;
         let mut options = Options::default();
         options.heartbeat_interval = options.heartbeat_interval.times(2);
         let mut snapshots = SnapshotStore::open(disk.clone())?;
@@ -110,6 +116,18 @@ impl Server {
 
     pub(super) fn input(&mut self, at: Time, input: Input) {
         self.replica.handle(Event { at, input });
+    }
+
+    /// Returns whether a probe finds the node ready. It is up to date, as a read would prove.
+    pub(super) fn is_ready(&self, now: Time) -> bool {
+        let is_warning = |trouble: &HealthIssue| {
+            matches!(
+                trouble,
+                HealthIssue::Lagging(_) | HealthIssue::SlowLinks | HealthIssue::AwaitsVoters(_)
+            )
+        };
+        let troubles = self.replica.troubles(now, seconds(120));
+        troubles.iter().all(is_warning) && self.replica.staleness(now).is_some()
     }
 
     /// Returns whether the node has a cluster or has met one, and has nothing left to store. This

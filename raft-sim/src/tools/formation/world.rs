@@ -2,9 +2,10 @@
 //!
 //! Messages go to addresses, as on a real network. So they can reach nobody, or the wrong node.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
-use raft_core::replica::{FormationStep, Output};
+use raft_core::replica::{FirstSnapshot, FormationStep, ImportOptions, Output};
 use raft_core::wal::Wal;
 use raft_core::{
     Action, ClusterId, Configuration, Envelope, GroupId, Identity, Input, Member, MembershipChange,
@@ -14,7 +15,7 @@ use raft_core::{
 use super::Rule;
 use super::checker::Checker;
 use super::faults::Plan;
-use super::server::{Crash, Numbers, OpenRound, Server};
+use super::server::{Crash, Numbers, OpenRound, Server, log_options};
 use crate::base::disk::MemoryDisk;
 use crate::base::draw::Draw;
 
@@ -32,6 +33,8 @@ pub(super) struct Machine {
     pub(super) start_at: Time,
     /// The time until which no packet reaches or leaves it.
     pub(super) cut_until: Time,
+    /// Its store and disk, while the node runs on an empty folder instead.
+    pub(super) unmounted: Option<(Member, MemoryDisk)>,
 }
 
 enum Packet {
@@ -60,6 +63,10 @@ pub(super) struct World {
     pub(super) has_faults: bool,
     pub(super) lost_disks: u64,
     pub(super) has_replaced: bool,
+    /// The stores whose volumes were not mounted at some time.
+    pub(super) absent_stores: BTreeSet<Member>,
+    /// The number of nodes in a complete list.
+    pub(super) list_length: usize,
     /// Whether the node that keeps its disk has met a cluster, and has had time to store that.
     pub(super) keeper_knows_cluster: bool,
     /// The request that detaches a node. Its outcome may never be known.
@@ -82,6 +89,8 @@ impl World {
             has_faults: true,
             lost_disks: 0,
             has_replaced: false,
+            absent_stores: BTreeSet::new(),
+            list_length: plan.nodes().count(),
             keeper_knows_cluster: false,
             detaching: None,
             packets: BTreeMap::new(),
@@ -99,6 +108,7 @@ impl World {
                 server: None,
                 start_at: Time(0) + Span::from_millis(world.draw.below(1_500)),
                 cut_until: Time(0),
+                unmounted: None,
             };
             world.machines.push(machine);
         }
@@ -115,7 +125,7 @@ impl World {
     }
 
     /// Creates a disk with a blank store. With an address, it is the only voter of a cluster, as
-    /// after an import.
+    /// after an import or `init`.
     pub(super) fn new_store(
         &mut self,
         node: NodeId,
@@ -129,15 +139,33 @@ impl World {
             member,
         };
         let mut configuration = Configuration::default();
+        let mut disk = MemoryDisk::new();
         if let Some(address) = voter_at {
             identity.cluster = ClusterId(self.draw_id());
             configuration.voters.insert(member);
             configuration.addresses.insert(member, address.clone());
             self.checker.check_cluster(node, identity.cluster);
+            self.checker.first_voters = vec![member];
+            if self.draw.percent(50) {
+                self.import(identity, address, &disk);
+                return (member, disk);
+            }
         }
-        let mut disk = MemoryDisk::new();
         Wal::create(&mut disk, identity, &configuration).expect("a new disk works");
         (member, disk)
+    }
+
+    fn import(&mut self, identity: Identity, address: &str, disk: &MemoryDisk) {
+        let machine = Numbers::default();
+        let options = ImportOptions::default();
+        let calendar = Duration::from_secs(1_800_000_000);
+        let snapshot = FirstSnapshot::new(&machine, identity, address, calendar, &options);
+        let snapshot = snapshot.expect("the options are valid");
+        let created = snapshot.create_store(disk.clone(), log_options());
+        created.expect("a new disk works");
+        if !self.plan.has_different_lists && self.list_length > 1 {
+            self.checker.awaited_voters = self.list_length / 2 + 1;
+        }
     }
 
     pub(super) fn tell(&mut self, at: usize, event: impl std::fmt::Display) {
@@ -169,6 +197,7 @@ impl World {
                 self.crash(at);
             }
         }
+        self.check_readiness();
     }
 
     /// Requests a change of the members at a node.
@@ -194,7 +223,11 @@ impl World {
         let node = machine.member.node;
         self.checker.note_list(node, &list);
         match Server::start(self.now, &machine.disk, list, self.draw.number()) {
-            Ok(server) => self.machines[at].server = Some(server),
+            Ok(server) => {
+                // The power may have failed during `init`, before or after its write.
+                self.machines[at].member = server.replica.identity().member;
+                self.machines[at].server = Some(server);
+            }
             Err(error) => self
                 .checker
                 .fail(Rule::NoPanic, format!("node {node} cannot start: {error}")),
@@ -296,7 +329,10 @@ impl World {
             steps.extend(std::iter::from_fn(|| server.formation.poll(now, &status)));
         }
         for step in steps {
-            is_at_step |= !matches!(step, FormationStep::Ask { .. });
+            is_at_step |= !matches!(
+                step,
+                FormationStep::Ask { .. } | FormationStep::Input(Input::Guard(_))
+            );
             self.take_step(at, step);
         }
         self.settle(at)?;
@@ -306,6 +342,7 @@ impl World {
             self.strike_importer();
         }
         if is_at_step {
+            self.init_by_mistake();
             self.strike_at_step(at);
         }
         Ok(())
@@ -377,11 +414,11 @@ impl World {
         };
         for removed in old.voters.difference(&new.voters) {
             self.has_replaced = true;
-            let exists = self
-                .machines
-                .iter()
-                .any(|machine| machine.member == *removed);
-            if exists || !self.plan.replaces_lost {
+            let exists = self.has_store(*removed);
+            let was_absent = self.absent_stores.contains(removed);
+            // An operator has begun the replacement if the node has two stores.
+            let is_begun = (old.learners.iter()).any(|learner| learner.node == removed.node);
+            if (exists && !was_absent) || !(self.plan.replaces_lost || is_begun) {
                 let text = format!(
                     "node {} is replaced; its disk exists: {exists}",
                     removed.node
@@ -391,14 +428,18 @@ impl World {
         }
     }
 
-    fn settle(&mut self, at: usize) -> Result<(), Crash> {
+    pub(super) fn settle(&mut self, at: usize) -> Result<(), Crash> {
         let now = self.now;
         let mut outputs = Vec::new();
         let server = self.server(at);
         let settled = server.settle(now, &mut outputs);
         let identity = server.replica.identity();
-        self.checker
-            .check_cluster(identity.member.node, identity.cluster);
+        // After a failed write, only the next start tells which cluster the store has.
+        if settled.is_ok() {
+            self.machines[at].member = identity.member;
+            self.checker
+                .check_cluster(identity.member.node, identity.cluster);
+        }
         for output in outputs {
             self.on_output(at, output);
         }
@@ -439,9 +480,7 @@ impl World {
             }
             Output::Reply {
                 result: Ok(number), ..
-            } => {
-                self.checker.acknowledged.insert(number);
-            }
+            } => self.checker.check_acknowledged(number),
             Output::Done {
                 request,
                 outcome: Outcome::Changed(id),
