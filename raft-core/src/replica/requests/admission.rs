@@ -89,7 +89,10 @@ impl<S: StateMachine> Replica<S> {
         let verdicts = commands
             .iter()
             .map(|command| self.admits_forwarded(command));
-        if verdicts.clone().all(|is_admitted| is_admitted) {
+        // The sender may not have received the configuration yet that lets its clients wait.
+        let must_wait = self.waits_for_cluster(Author::Client)
+            && !commands.iter().all(|command| self.may_pass_wait(command));
+        if !must_wait && verdicts.clone().all(|is_admitted| is_admitted) {
             return Some(envelope);
         }
 
@@ -163,6 +166,18 @@ impl<S: StateMachine> Replica<S> {
         let admits = || self.admits_forwarded_command(command);
         !self.is_unknown_to_a_member(request)
             && contain(self.failures.contains, admits).unwrap_or(false)
+    }
+
+    /// Returns whether a request of another node is no command of a client.
+    fn may_pass_wait(&self, request: &Bytes) -> bool {
+        let decoded = ReplicatedRequest::decode(request).ok();
+        let Some(command) = decoded.as_ref().and_then(ReplicatedRequest::command) else {
+            return true;
+        };
+        let decode = || S::Command::decode(command);
+        let is_upkeep =
+            || named("Command::decode", None, decode).is_ok_and(|read| read.is_upkeep());
+        contain(self.failures.contains, is_upkeep).unwrap_or(false)
     }
 
     fn admits_forwarded_command(&self, command: &Bytes) -> bool {

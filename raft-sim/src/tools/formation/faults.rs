@@ -47,7 +47,7 @@ impl Plan {
             replaces_lost: draw.percent(75),
             has_different_lists: draw.percent(25),
             waits_for_ready: draw.percent(40),
-            has_stray_init: draw.percent(30),
+            has_stray_init: draw.percent(40),
             scales: draw.percent(50),
             strike_percent: draw.pick(&[0, 5, 15, 40]),
             disk_percent: draw.pick(&[10, 30, 60]),
@@ -79,7 +79,7 @@ impl World {
                 40..140 => self.write(at),
                 // Most other disks are lost before the cluster exists.
                 140..200 if self.are_all_ready() && self.may_lose_disk(at) => self.wipe(at),
-                200..220 => self.init_by_mistake(),
+                200..220 => self.init_by_mistake(at),
                 _ => {}
             }
         }
@@ -109,6 +109,7 @@ impl World {
 
     /// May strike a node whose answer is on its way, which makes the answer stale.
     pub(super) fn strike_after_answer(&mut self, at: usize) {
+        self.init_by_mistake(at);
         if self.draw.percent(10) {
             self.strike_at_step(at);
         }

@@ -61,30 +61,30 @@ impl World {
             })
         };
         let leader = self.machines.iter().position(adds_it);
-        if !self.draw.percent(if leader.is_some() { 20 } else { 1 }) {
+        let per_mille = if leader.is_some() { 400 } else { 2 };
+        if self.draw.below(1_000) >= per_mille {
             return;
         }
         self.crash(at);
         self.tell(at, "gets its volume back");
         let machine = &mut self.machines[at];
         (machine.member, machine.disk) = machine.unmounted.take().expect("it lacked one");
-        if let Some(leader) = leader.filter(|_| self.draw.percent(50)) {
+        if let Some(leader) = leader.filter(|_| self.draw.percent(80)) {
             self.crash(leader);
         }
     }
 
-    /// May call `init` on some node while the cluster is forming, as an old start script would.
-    pub(super) fn init_by_mistake(&mut self) {
+    /// May call `init` on a node while the cluster is forming, as an old start script would.
+    pub(super) fn init_by_mistake(&mut self, at: usize) {
         // A node that another list omits could not be known to have a cluster.
         let is_planned = self.plan.has_stray_init && !self.plan.has_different_lists;
         if !self.has_faults || !is_planned || self.checker.cluster.is_some() {
             return;
         }
-        let at = self.draw_machine();
         let wait = self.machines[at].waiting_for();
         // The call is no mistake at a node that asks for it.
         if wait.is_some_and(|wait| !matches!(wait, FormationWait::Interrupted(_)))
-            && self.draw.percent(20)
+            && self.draw.percent(10)
         {
             self.init(at);
         }

@@ -342,7 +342,6 @@ impl World {
             self.strike_importer();
         }
         if is_at_step {
-            self.init_by_mistake();
             self.strike_at_step(at);
         }
         Ok(())

@@ -37,7 +37,8 @@ impl Round<'_> {
         if status.configuration.awaited_voters > voters {
             changes.push(alloc::vec![MemberChange::AwaitVoters { voters }]);
         }
-        let reports = self.reports.values();
+        // This leader may itself be a voter that was taken for lost.
+        let reports = self.reports.values().chain([&self.own]);
         changes.extend(reports.filter_map(|report| self.replacement(status, report, silence)));
         let additions = self.additions(status);
         // One change takes a single voter to three, without a stage in which both of two are
