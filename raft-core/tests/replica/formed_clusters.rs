@@ -258,8 +258,10 @@ fn an_operator_a_shorter_list_or_solo_ends_the_wait_for_good() {
         nodes.start(1, 3);
         nodes.run_seconds(2);
         end(&mut nodes);
+        nodes.run_seconds(2);
         assert_eq!(nodes.write(1, 6), Ok(()));
         nodes.start(1, 3);
+        nodes.wait_for_voters(1);
         assert_eq!(nodes.write(1, 7), Ok(()));
     }
 }
@@ -271,6 +273,7 @@ fn a_longer_list_makes_no_write_wait() {
     nodes.start(1, 1);
     nodes.run_seconds(2);
     nodes.start(1, 3);
+    nodes.wait_for_voters(1);
     assert_eq!(nodes.write(1, 6), Ok(()));
 }
 

@@ -77,8 +77,9 @@ impl Status<'_> {
         let leader = node.role.as_leader();
         let inherited = leader.map_or(self.last.index, |leader| leader.noop.previous());
         // Without a command, each earlier start has appended only the first entry of its term.
-        let entries = inherited.0.saturating_sub(self.configured.index.0);
-        node.is_alone_after_import() && entries < self.boot.0
+        let mut entries = (self.first.0..=inherited.0).map(Index);
+        let begins_term = |index: Index| node.log.term(index) != node.log.term(index.previous());
+        node.is_alone_after_import() && entries.all(begins_term)
     }
 
     /// Returns whether this store is on its way to becoming a voter, and its vote does not count

@@ -177,6 +177,7 @@ impl Node {
         if !(is_untouched || is_bound) || !is_valid || !voters.contains(&self.me()) {
             return;
         }
+        let heard_term = self.hard_state.term;
         if !is_untouched {
             self.begin_joining();
             self.cold.make_mut().joining = Joining::NONE;
@@ -186,7 +187,7 @@ impl Node {
         let term = Term(1 + (cluster.0 >> FIRST_TERM_SHIFT) as u64);
         let index = Index(1);
         self.note_founders(versions);
-        self.become_follower(term, None);
+        self.become_follower(term.max(heard_term), None);
         self.identity.cluster = cluster;
         self.persistence.identity_changed(self.identity);
         self.append(Entry {
