@@ -29,3 +29,4 @@ mod support;
 mod torture;
 mod upgrade;
 mod watchers;
+mod wiped_disks;

@@ -5,11 +5,16 @@
     reason = "a test handles only the cases that it checks"
 )]
 
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
+use std::time::Duration;
 
 use crate::support::{Client, Cluster, Node, Value, done, eventually, request};
+
+/// Keeps a writer whose node does not serve from taking the processor from the nodes.
+const RETRY_PAUSE: Duration = Duration::from_millis(5);
 
 /// Writes the keys of one writer through one node until `stop` is set, and returns those that were acknowledged.
 fn write_through(port: u16, writer: usize, stop: &AtomicBool, count: &AtomicU64) -> Vec<u64> {
@@ -21,7 +26,7 @@ fn write_through(port: u16, writer: usize, stop: &AtomicBool, count: &AtomicU64)
         }
         let Ok(mut connected) = client.take().map_or_else(|| Client::connect(port), Ok) else {
             // The node is down and will be restarted.
-            thread::yield_now();
+            thread::park_timeout(RETRY_PAUSE);
             continue;
         };
         let name = format!("{writer}:{key}");
@@ -29,6 +34,8 @@ fn write_through(port: u16, writer: usize, stop: &AtomicBool, count: &AtomicU64)
         if reply.as_ref().is_ok_and(|reply| *reply == Value::ok()) {
             acknowledged.push(key);
             count.fetch_add(1, Ordering::Relaxed);
+        } else {
+            thread::park_timeout(RETRY_PAUSE);
         }
         if reply.is_ok() {
             client = Some(connected);
@@ -60,7 +67,7 @@ fn check_all(cluster: &Cluster, acknowledged: &[Vec<u64>]) {
 }
 
 /// Runs four writers through all nodes during `disturb`, then checks every acknowledged write.
-fn write_while(cluster: &mut Cluster, disturb: impl FnOnce(&mut Cluster, &AtomicU64)) {
+pub(crate) fn write_while(cluster: &mut Cluster, disturb: impl FnOnce(&mut Cluster, &AtomicU64)) {
     let ports: Vec<u16> = cluster.nodes.iter().map(|node| node.client).collect();
     let (stop, count) = (AtomicBool::new(false), AtomicU64::new(0));
     let results = Mutex::new(vec![Vec::new(); 4]);
@@ -73,8 +80,10 @@ fn write_while(cluster: &mut Cluster, disturb: impl FnOnce(&mut Cluster, &Atomic
                 results.lock().unwrap()[writer] = acknowledged;
             });
         }
-        disturb(cluster, &count);
+        // The scope waits for the writers, so they must also stop after a failed check.
+        let disturbed = catch_unwind(AssertUnwindSafe(|| disturb(cluster, &count)));
         stop.store(true, Ordering::Relaxed);
+        disturbed.unwrap_or_else(|panic| resume_unwind(panic));
     });
     let acknowledged = results.into_inner().unwrap();
     assert!(acknowledged.iter().all(|keys| !keys.is_empty()));
@@ -83,7 +92,7 @@ fn write_while(cluster: &mut Cluster, disturb: impl FnOnce(&mut Cluster, &Atomic
 }
 
 /// Waits until 50 more writes are acknowledged.
-fn wait_for_progress(count: &AtomicU64) {
+pub(crate) fn wait_for_progress(count: &AtomicU64) {
     let before = count.load(Ordering::Relaxed);
     eventually("more acknowledged writes", || {
         (count.load(Ordering::Relaxed) > before + 50).then_some(())
