@@ -8,7 +8,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use raft_core::collections::{IdMap, VecMap};
 use raft_core::replica::Command as _;
-use raft_core::wal::RecoveryError;
+use raft_core::wal::{DiskError, RecoveryError};
 use raft_core::{Alert, Bytes, GroupId, HaltReason, Member, NodeId, Span, Time};
 
 use crate::base::disk::MemoryDisk;
@@ -362,14 +362,15 @@ impl<S: Machine + 'static> Run<S> {
         }
     }
 
-    /// Handles halted nodes as an operator would.
+    /// Handles halted nodes as an operator would. A halt needs a fault of that store, or an
+    /// operator's mistake, as its cause.
     fn check_halts(&mut self) {
         for node in self.cluster.nodes() {
             let Some(reason) = self.cluster.halted(node) else {
                 continue;
             };
             let excused = self.cluster.world.judge.lenient;
-            let failed = self.plan.profile == Profile::Detected;
+            let failed = self.cluster.log_disk(node).has_failed_sync();
             let harmed = self.harmed.contains(&node) || excused;
             match reason {
                 HaltReason::StorageFailed if failed || excused => {
@@ -503,8 +504,12 @@ impl<S: Machine + 'static> Run<S> {
                 self.cluster.mend_disk(node);
                 self.after(OPERATOR_DELAY, Act::Restart(node));
             }
-            // A full disk may prevent the start. It is tried again when everything heals.
-            Err(RecoveryError::Disk(error)) => {
+            // A sync may fail during the start, and a new store has no reserve for a full disk yet.
+            // The start is tried again when everything heals.
+            Err(RecoveryError::Disk(error))
+                if matches!(error, DiskError::Full { .. })
+                    || self.cluster.log_disk(node).has_failed_sync() =>
+            {
                 let why = format!("does not start: {error}");
                 self.cluster.world.note(|| Happening::Down { node, why });
             }

@@ -80,6 +80,7 @@ struct Contents {
     /// The block size, if it is larger than a sector.
     block: Option<u64>,
     failing_sync: bool,
+    has_failed_sync: bool,
     /// A failed sync makes the disk read-only.
     guarded: bool,
     read_only: bool,
@@ -448,6 +449,11 @@ impl MemoryDisk {
 
     pub(crate) fn is_read_only(&self) -> bool {
         self.contents().read_only
+    }
+
+    /// Whether a sync has failed after [`Self::fail_next_sync`].
+    pub(crate) fn has_failed_sync(&self) -> bool {
+        self.contents().has_failed_sync
     }
 
     pub(crate) fn mend(&self) {

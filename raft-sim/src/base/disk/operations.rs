@@ -112,6 +112,7 @@ impl Disk for MemoryDisk {
             // The kernel marks the pages as clean after the error, so they are never written to the device.
             contents.drop_unsynced(file.0);
             contents.read_only = contents.guarded;
+            contents.has_failed_sync = true;
             return Err(On::File(file.0).failed("syncing", "the simulated device failed"));
         }
         let open = &contents.files[&file.0];

@@ -148,12 +148,16 @@ impl RemoteSite {
     fn may_fail(&self, call: &Call) -> bool {
         let world = self.world(call.group);
         let is_impossible = match &call.kind {
-            // A node may refuse a snapshot.
-            Kind::Backup(..) => true,
+            // No other node can take the snapshot for one that has no replica, or a fault.
+            Kind::Backup(node, _) => {
+                !world.has_store(*node) || self.is_impaired(*node, call.group, call.began)
+            }
+            // The state machine has no outbox, or its state is known to be wrong.
             Kind::Events(..) => world
                 .nodes()
                 .filter_map(|node| self.run.cluster.replica_in(call.group, node))
                 .any(|replica| replica.event_log().is_err()),
+            // It exceeds `command_bytes_max`.
             Kind::Command(command) => command.len() > 256 << 10,
             // A query that was found executing ends with its link.
             Kind::Query(..) => matches!(call.mishap, Some(RemoteMishap::SlowQuery(_))),

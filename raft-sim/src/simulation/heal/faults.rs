@@ -76,11 +76,15 @@ impl<S: Machine + 'static> Run<S> {
             self.lead(node, leader);
         }
         let end = self.cluster.now() + self.patience();
-        // A pending membership change may have left the node as the only voter. Then no other node has its data.
         let is_whole =
             self.commits_something(&[leader]) && self.run_until(end, Self::has_converged);
-        if !is_whole || self.cast() != Some((leader, follower, spared.clone())) {
+        // A pending membership change may have left the node as the only voter. Then no other node has its data.
+        if self.cast() != Some((leader, follower, spared.clone())) {
             return;
+        }
+        if !is_whole {
+            let text = "a cluster whose disks were refilled does not commit on all members";
+            return self.insist(Invariant::CommitsProposals, text);
         }
         if pattern == 1 {
             self.fail_during_recovery((leader, follower, &spared), &mut draw);
@@ -326,7 +330,8 @@ impl<S: Machine + 'static> Run<S> {
             replica.is_some_and(Replica::is_wrong)
         };
         if !self.wait(8, is_known) {
-            return;
+            let text = "comparisons do not find a wrong state";
+            return self.require(false, Invariant::EqualLogsEqualStates, text);
         }
         self.hit("wrong-state");
         if !self.wait(8, |run| {

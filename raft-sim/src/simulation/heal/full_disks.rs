@@ -3,6 +3,7 @@
 //! Invariant: a full disk is no dead end. Nodes start, elect a leader and answer queries, hosts delete replicas, and commands
 //! are committed again once there is space.
 
+use raft_core::collections::sort;
 use raft_core::{ClusterId, DiskHealth, GroupId, Index, NodeId, RoleKind, Span};
 
 use super::{COMMAND_OVERHEAD_BYTES, REQUESTS_SEARCHED};
@@ -297,17 +298,7 @@ impl<S: Machine + 'static> Run<S> {
     fn answer_a_query(&mut self) {
         let is_query = |_: &Self, request: &_| matches!(request, Request::Query(_));
         let nodes = self.cluster.nodes();
-        // A node that was removed may have an old configuration.
-        let committed = |node: &&NodeId| {
-            self.cluster
-                .world
-                .status(**node)
-                .map(|status| status.commit_index)
-        };
-        let latest = nodes.iter().max_by_key(committed);
-        let voters = latest.map(|node| self.voters_of(*node).len());
-        // With an even number, the shortest log that can win may be longer than a majority can store.
-        if voters.is_some_and(|count| count % 2 == 0) || self.find_request(is_query).is_none() {
+        if self.find_request(is_query).is_none() {
             return;
         }
         let before = self.cluster.world.judge.requests.read;
@@ -315,6 +306,9 @@ impl<S: Machine + 'static> Run<S> {
         let mut timeouts = 0;
         let committed = self.cluster.world.judge.commit_index();
         while timeouts < QUERY_TIMEOUTS {
+            if self.has_split_logs() {
+                return;
+            }
             let applied = self.most_applied();
             for node in &nodes {
                 let op = self.next_request(is_query);
@@ -335,6 +329,22 @@ impl<S: Machine + 'static> Run<S> {
         }
         let text = "all nodes run on full disks, and none answers a query";
         self.require(false, Invariant::FullDisksHaveAWayOut, text);
+    }
+
+    /// Whether the voters are two halves, and each log of one is longer than all of the other. Only
+    /// the longer logs can win an election, and a majority may have no space for them.
+    fn has_split_logs(&self) -> bool {
+        let world = &self.cluster.world;
+        // A node that was removed may have an old configuration.
+        let statuses = world.nodes().filter_map(|node| world.status(node));
+        let Some(latest) = statuses.max_by_key(|status| status.commit_index) else {
+            return false;
+        };
+        let voters = latest.configuration.voters.iter();
+        let mut ends = Vec::from_iter(voters.map(|voter| world.judge.durable_index(voter.node)));
+        sort(&mut ends);
+        let half = ends.len() / 2;
+        half > 0 && ends.len() == 2 * half && ends[half - 1] < ends[half]
     }
 
     fn most_applied(&self) -> Index {

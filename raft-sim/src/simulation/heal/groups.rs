@@ -96,13 +96,15 @@ impl<S: Machine + 'static> Run<S> {
                 self.wait(2, |_| false);
             }
             // The start is repeated: a host refuses a store while it deletes it, or waits for another one.
-            self.patiently(|run| {
+            let has_started = self.patiently(|run| {
                 let has_store = run.cluster.world.has_store(node);
                 if has_store {
                     run.start_store(node);
                 }
                 !has_store || run.cluster.is_running(node)
             });
+            let text = format!("a sound store does not start on the healed host {node}");
+            self.require(has_started, Invariant::IdleGroupsWake, &text);
         }
 
         let mut has_settled = self.await_convergence();
@@ -123,22 +125,26 @@ impl<S: Machine + 'static> Run<S> {
         self.answer_everything();
     }
 
-    /// Whether the selected group is excused from recovery: it has lost stores that it never agreed to do without, and it has
-    /// committed nothing yet or the remaining ones cannot elect a leader.
+    /// Whether the selected group is excused from recovery: it has lost stores that it never agreed
+    /// to do without, and the remaining ones are no quorum.
     fn may_be_lost(&self) -> bool {
         let world = &self.cluster.world;
-        // Only a store with entries has a vote.
+        // Only a store with entries has a vote. No creation or attachment succeeds with a blank one.
         let has_entries = |node: &NodeId| {
             world
                 .status(*node)
                 .is_some_and(|status| status.last.index > Index(0))
         };
         let mut able = self.cluster.nodes();
-        able.retain(has_entries);
+        able.retain(|node| has_entries(node) && !self.is_stranger(*node));
 
-        let is_new = able.is_empty() || world.judge.commit_index() == Index(0);
-        let has_lost_stores = !world.deleted.is_subset(&world.released);
-        has_lost_stores && (is_new || !self.can_go_on_with(&able))
+        let mut lost = world.deleted.difference(&world.released);
+        if able.is_empty() {
+            return lost.next().is_some();
+        }
+        // The deleted stores include blank ones, and those of the group's predecessors.
+        let is_named = |store: &Member| self.believed().any(|(_, known)| known.is_voter(*store));
+        lost.any(is_named) && !self.can_go_on_with(&able)
     }
 
     /// Removes the members of the selected group that have no store, and deletes the stores that are no members.
@@ -162,10 +168,12 @@ impl<S: Machine + 'static> Run<S> {
                 self.delete(node, Deletion::Forced);
                 // The deletion takes some time, and a crash of the host would leave the store.
                 let member = self.cluster.world.server(node).member;
-                self.patiently(|run| {
+                let is_gone = self.patiently(|run| {
                     let world = &run.cluster.world;
                     world.server(node).member != member || !world.has_store(node)
                 });
+                let text = format!("the healed host {node} does not delete a store");
+                self.require(is_gone, Invariant::OutcomesInTime, &text);
             }
         }
         self.let_the_willing_lead();
@@ -183,6 +191,11 @@ impl<S: Machine + 'static> Run<S> {
             }
             self.wait(8, |_| false);
         }
+        let text = format!(
+            "the member on host {} returns after each removal",
+            member.node
+        );
+        self.require(false, Invariant::MembershipChanges, &text);
     }
 
     /// Waits until the selected group has one leader and all members have caught up. Returns whether that happens in time.

@@ -1,7 +1,7 @@
 //! Selection of the nodes that must heal for a cluster to make progress while all other faults remain.
 //!
-//! Invariant: they are a majority of every configuration that any node uses, so they can make progress without the
-//! others, whichever configuration takes effect.
+//! Invariant: they are a majority of every configuration that may be in effect, so they can make
+//! progress without the others.
 
 use raft_core::{Configuration, Index, Member, Members, NodeId};
 
@@ -24,7 +24,7 @@ impl<S: Machine + 'static> Run<S> {
         nodes
     }
 
-    /// Whether these are all nodes, or a majority of every configuration that any node uses.
+    /// Whether these are all nodes, or a majority of every configuration that may be in effect.
     pub(super) fn needs_nobody_but(&self, nodes: &[NodeId]) -> bool {
         self.takers().iter().all(|node| nodes.contains(node)) || self.can_go_on_with(nodes)
     }
@@ -57,32 +57,33 @@ impl<S: Machine + 'static> Run<S> {
     }
 
     /// Returns the configurations that the nodes of this cluster use, with their indexes.
-    fn believed(&self) -> impl Iterator<Item = (Index, &Configuration)> {
+    pub(super) fn believed(&self) -> impl Iterator<Item = (Index, &Configuration)> {
         let nodes = self.takers().into_iter();
         let judge = &self.cluster.world.judge;
         nodes.filter_map(|node| judge.configuration_of(node))
     }
 
+    /// Whether these nodes are a quorum of every configuration that may be in effect.
     pub(super) fn can_go_on_with(&self, nodes: &[NodeId]) -> bool {
-        self.believed().all(|(since, configuration)| {
-            let agrees = |half: &Members| half.is_empty() || self.is_majority(nodes, half, since);
-            agrees(&configuration.voters) && agrees(&configuration.outgoing)
-        })
+        // A quorum of the committed configuration has a node that knows it. Then it does not matter
+        // that others, such as removed nodes, still use an earlier one.
+        let committed = self.cluster.world.judge.committed_configurations();
+        let in_effect_from = match committed.last_key_value() {
+            Some((index, latest)) if self.is_quorum(nodes, latest) => *index,
+            Some(_) | None => Index(0),
+        };
+        self.believed()
+            .filter(|(index, _)| *index >= in_effect_from)
+            .all(|(_, configuration)| self.is_quorum(nodes, configuration))
     }
 
-    fn is_majority(&self, nodes: &[NodeId], voters: &Members, since: Index) -> bool {
-        let chosen = voters
-            .iter()
-            .copied()
-            .filter(|voter| nodes.contains(&voter.node));
-        let able = chosen.filter(|voter| self.takes_part(*voter) && !self.has_left(*voter, since));
-        2 * able.count() > voters.len()
-    }
-
-    /// Whether a member knows a configuration at this index or later in which it is not a voter. It then does not
-    /// campaign, and its log may be ahead of those that count on its vote.
-    fn has_left(&self, member: Member, since: Index) -> bool {
-        let believes = self.cluster.world.judge.configuration_of(member.node);
-        believes.is_some_and(|(at, configuration)| at >= since && !configuration.is_voter(member))
+    /// A voter counts even if it knows of its removal: it still votes, and campaigns until the
+    /// removal is committed (S30).
+    fn is_quorum(&self, nodes: &[NodeId], configuration: &Configuration) -> bool {
+        let is_able = |voter: &&Member| nodes.contains(&voter.node) && self.takes_part(**voter);
+        let agrees = |half: &Members| {
+            half.is_empty() || 2 * half.iter().filter(is_able).count() > half.len()
+        };
+        agrees(&configuration.voters) && agrees(&configuration.outgoing)
     }
 }

@@ -89,7 +89,8 @@ impl<S: Machine + 'static> Run<S> {
         self.run_until(end, |run| !run.cluster.world.orders.contains_key(&request));
         let is_done = self.cluster.world.carried_out == Some(request);
         self.wait(8, Self::has_converged);
-        // A node with small windows can be too slow for the few rounds that some plans allow.
+        // A node with small windows can be too slow for the few rounds that some plans allow. The
+        // operator is told so, and a repetition continues with the learner.
         let is_given_up = self.cluster.world.given_up == Some(request);
         if self.is_over() {
             return;

@@ -74,6 +74,7 @@ impl<S: Machine + 'static> Run<S> {
             leader.is_some_and(|(node, term)| run.is_followed(node, term))
         });
         // Commands of operators that were sent earlier may still take effect, and may need other nodes.
+        // `heal_all` then requires the same with those nodes.
         let owed = |run: &Self| !run.is_over() && run.needs_nobody_but(&core);
         if !elected && owed(self) {
             let text = "a majority healed, but no majority follows a leader";
@@ -378,7 +379,10 @@ impl<S: Machine + 'static> Run<S> {
         {
             self.keep_still(&whole, &others[..1]);
         }
-        self.patiently(Self::has_converged);
+        // The checks below skip a cluster without a leader.
+        let converged = self.patiently(Self::has_converged);
+        let text = "the logs of a healed cluster do not converge again";
+        self.require(converged, Invariant::FollowersCatchUp, text);
         if let Some((_, follower, _)) = self.cast()
             && !self.commits_something(&[follower])
         {
@@ -555,7 +559,8 @@ impl<S: Machine + 'static> Run<S> {
         self.let_the_willing_lead();
         self.wait(4, |_| false);
         let Some((_, term)) = self.cluster.world.leader() else {
-            return;
+            let text = "a healthy cluster loses its leader";
+            return self.require(false, Invariant::ElectsLeader, text);
         };
         self.disconnect(away);
         for node in away {

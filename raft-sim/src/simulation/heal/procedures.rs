@@ -271,11 +271,15 @@ impl<S: Machine + 'static> Run<S> {
             }
 
             last = self.ending_of(order);
-            if let Some(Ok(report)) = &last {
-                if limits.is_success(report) {
-                    return;
-                }
-                self.await_lagging_members(report);
+            let report = last.as_ref().and_then(|ending| ending.as_ref().ok());
+            if report.is_some_and(|report| limits.is_success(report)) {
+                return;
+            }
+            let has_lagged = report.is_some_and(|report| self.await_lagging_members(report));
+            // The first call without a fault may still meet a host that has just returned, or the
+            // orders of an interrupted call.
+            if attempt > interrupted && !has_lagged {
+                break;
             }
         }
 
@@ -284,13 +288,17 @@ impl<S: Machine + 'static> Run<S> {
     }
 
     /// Waits for the groups in which a member has not caught up. A change does not wait for a
-    /// present voter that still receives a snapshot, so the operator has to.
-    fn await_lagging_members(&mut self, report: &Report) {
+    /// present voter that still receives a snapshot, so the operator has to. Returns whether there
+    /// was such a group.
+    fn await_lagging_members(&mut self, report: &Report) -> bool {
+        let mut has_lagged = false;
         for (group, obstacle) in &report.unfinished {
             if let ProcedureError::Change(ChangeRefusal::NotCaughtUp(_)) = obstacle {
                 self.in_group(*group, Self::await_convergence);
+                has_lagged = true;
             }
         }
+        has_lagged
     }
 
     /// Lets a host fail and return, at any step of the procedure that runs. Nothing happens if the procedure ends first.

@@ -341,6 +341,10 @@ impl<S: Machine + 'static> Run<S> {
             report.cut_off.is_some() || report.silent.iter().any(|host| scene.answers(*host));
         self.require_true(!blames_healthy, &text("a call ran on the sick host"));
         self.require_true(
+            has_causes(scene, procedure, report),
+            &text("a group is left unfinished without a cause"),
+        );
+        self.require_true(
             has_passed_over(scene, procedure, report),
             &text("a drain stays with a failed target"),
         );
@@ -423,6 +427,31 @@ impl<S: Machine + 'static> Run<S> {
         let text = format!("host {} is cut off, and reports: {report}", scene.sick);
         self.require_true(report.cut_off == Some(scene.sick) && !advises_solo, &text);
     }
+}
+
+/// Returns whether each steady group that a call has not finished has a true cause: the sick host,
+/// the closed one, or the lack of a free host.
+fn has_causes(scene: &Scene, procedure: &Procedure, report: &Report) -> bool {
+    use ProcedureError::{Change, Closed, NoAnswer, NoSuccessor, Slow, Unfit};
+    report.unfinished.iter().all(|(group, error)| {
+        let Some(before) = scene.steady.get(group) else {
+            return true;
+        };
+        let votes = |host: &NodeId| before.voters.contains(host);
+        match (error, procedure) {
+            (
+                NoAnswer(host)
+                | Slow(host)
+                | Unfit(host)
+                | Change(ChangeRefusal::NotCaughtUp(host)),
+                _,
+            ) => !scene.is_healthy(*host),
+            (Closed(host), _) => scene.closed == Some(*host),
+            (NoSuccessor, Procedure::Drain { to, .. }) => to.iter().all(votes),
+            (NoSuccessor, Procedure::Replace { new, .. }) => votes(new),
+            _ => false,
+        }
+    })
 }
 
 /// Returns false if a drain has given up a healthy group because of a sick or closed host, although

@@ -52,7 +52,13 @@ impl<S: Machine + 'static> Run<S> {
         self.disconnect(&spared);
         self.cluster.healthy_delay = Span(way);
         self.wait(4, |_| false);
-        if self.cluster.leader() != Some(leader) || !self.leader_has_committed_all() {
+        // Only a preferred node has a reason to take over.
+        let has_stayed = self.cluster.leader() == Some(leader);
+        let is_excused = !self.plan.priorities.is_empty();
+        let text = "a leader with the smallest majority loses its leadership";
+        self.require(has_stayed || is_excused, Invariant::NoNeedlessTerms, text);
+        // The limit has no time for entries in flight, such as those of deadlines.
+        if !has_stayed || !self.leader_has_committed_all() {
             return;
         }
         self.cluster
@@ -132,6 +138,9 @@ impl<S: Machine + 'static> Run<S> {
             return;
         };
         let is_whole = self.patiently(|run| run.cluster.world.verifies(follower));
+        let has_arrived = is_whole || self.has_converged();
+        let text = format!("the snapshot for node {follower} does not arrive");
+        self.require(has_arrived, Invariant::FollowersCatchUp, &text);
         if is_whole && self.cluster.world.may_leave(follower) {
             self.cluster.order(follower, AdminCommand::Solo);
             self.wait(1, |_| false);

@@ -426,6 +426,11 @@ impl Host {
                 said.send(self.envelope(source, session, body), None);
             }
             Action::Resolve { request, outcome } => self.resolved(request, outcome, said),
+            // No disk fails here, so nothing justifies it.
+            Action::Halt(reason) => {
+                let text = format!("halts without a fault: {reason}");
+                said.violation = Some(self.broken(Invariant::DamageIsReported, text));
+            }
             // Other actions do not concern the log or votes.
             _ => {}
         }
