@@ -150,8 +150,7 @@ impl Node {
         let Some(ticket) = self.admit(request, Standing::Handed) else {
             return;
         };
-        if let Some(found) = self.occupied_by() {
-            let refusal = IdentityRefusal::Occupied { found };
+        if let Some(refusal) = self.refusal_of_init() {
             let refused = Outcome::Rejected(Rejection::Identity(refusal));
             self.resolve(ticket, refused);
             return;
@@ -172,15 +171,23 @@ impl Node {
     ) {
         let is_untouched = self.occupied_by().is_none() && self.hard_state.term == Term(0);
         let is_valid = cluster != ClusterId::NONE && voters.len() <= MEMBERS_MAX;
-        if !is_untouched || !is_valid || !voters.contains(&self.me()) {
+        // The first leader may reach a bound store before this input does. It may also fail before
+        // the store has its snapshot, and the others then need this vote.
+        let is_bound = self.identity.is_blank() && self.guards().is_bound;
+        if !(is_untouched || is_bound) || !is_valid || !voters.contains(&self.me()) {
             return;
+        }
+        let heard_term = self.hard_state.term;
+        if !is_untouched {
+            self.begin_joining();
+            self.cold.make_mut().joining = Joining::NONE;
         }
         // A session is named by its entry. With equal terms, a group would take the sessions of
         // others for its own.
         let term = Term(1 + (cluster.0 >> FIRST_TERM_SHIFT) as u64);
         let index = Index(1);
         self.note_founders(versions);
-        self.become_follower(term, None);
+        self.become_follower(term.max(heard_term), None);
         self.identity.cluster = cluster;
         self.persistence.identity_changed(self.identity);
         self.append(Entry {
@@ -189,6 +196,15 @@ impl Node {
         });
         // A campaign before the other voters have the entry would make them wait for a snapshot.
         self.await_leader(Follower::default());
+    }
+
+    fn refusal_of_init(&self) -> Option<IdentityRefusal> {
+        let guards = self.guards();
+        let listed = Some(guards.found_cluster).filter(|found| *found != ClusterId::NONE);
+        match self.occupied_by().or(listed) {
+            Some(found) => Some(IdentityRefusal::Occupied { found }),
+            None => guards.is_bound.then_some(IdentityRefusal::Forming),
+        }
     }
 
     /// Returns the cluster that this store belongs to, or whose leader is adding it.
