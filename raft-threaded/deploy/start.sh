@@ -5,6 +5,9 @@
 #
 # DATA is the folder for the data. PEER_ADDR, CLIENT_ADDR and METRICS_ADDR replace the addresses to
 # listen on.
+#
+# A node with --peers or --config gets a new data folder only if DATA is a mount point. To run
+# without a volume, create the empty folder DATA/node-ID yourself.
 set -eu
 : "${DATA:=/data}" "${HOSTNAME:=$(hostname)}"
 
@@ -17,6 +20,17 @@ case $ordinal in
     ;;
 esac
 id=$((ordinal + 1))
+
+# Without their volumes, nodes with a list of peers would form a new, empty cluster.
+case " $*" in
+*" --peers"* | *" --config"*)
+    if [ ! -d "$DATA/node-$id" ] && ! mountpoint -q "$DATA"; then
+        echo "$0: expected a volume at $DATA, found no mount point; mount it, or create" \
+            "$DATA/node-$id to start an empty node without one" >&2
+        exit 1
+    fi
+    ;;
+esac
 
 # A socket on [::] also accepts IPv4, unless `bindv6only` is set. A kernel without IPv6 has no
 # `if_inet6`, and cannot open such a socket.

@@ -227,6 +227,7 @@ pub use self::storage::folder::offline::{
 pub use self::storage::folder::piped_backup::{stream_backup, stream_export};
 pub use self::storage::folder::recordings::{RecordError, save_recording};
 pub use self::storage::folder::salvage::salvage;
+pub use self::storage::folder::target::mark_unfinished;
 pub use self::storage::folder::{
     InitialMember, identity_of, init, init_if_empty, init_joiner, inspect,
 };

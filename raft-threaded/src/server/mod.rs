@@ -342,7 +342,9 @@ where
     ///
     /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// let nodes = parse_nodes("1=db1:7101,2=db2:7101,3=db3:7101")?;
-    /// let mut options = ServerOptions::new("data", "0.0.0.0:7101".parse()?);
+    /// // An operator has created the folder `counter`, so it is missing unless the volume is mounted.
+    /// let data = "/mnt/volume/counter/node-2";
+    /// let mut options = ServerOptions::new(data, "0.0.0.0:7101".parse()?);
     /// options.secret = Some(Secret::from_file("secret")?);
     /// init_if_empty(NodeId(2), &options.data)?;
     /// let server = Server::start(options, Counter::default())?;
@@ -353,7 +355,8 @@ where
     ///
     /// # Errors
     ///
-    /// If the list is invalid or lacks this node, or the server has one already.
+    /// If the list is invalid or lacks this node, or the server has one already. Addresses that are
+    /// only for listening, such as `0.0.0.0:7101`, are invalid.
     pub fn set_peers(&self, peers: PeerList) -> Result<(), PeersError> {
         let begin = |done| FormationCall::Begin(peers, done);
         let requests = self.client().requests;

@@ -244,9 +244,9 @@ fn not_empty(file: &str) -> String {
     }
     if file == SALVAGING {
         return format!(
-            "holds an unfinished restore or salvage, and this node could form an empty cluster; \
-             repeat that command, or delete the subfolder {SALVAGING} to give it up. If the command \
-             needs an emptied folder, first make sure that nothing restarts this node"
+            "holds an unfinished restore, salvage or import, and an empty node could form an empty \
+             cluster in its place; repeat that command, or delete the subfolder {SALVAGING} to give \
+             it up"
         );
     }
     format!(

@@ -1,7 +1,8 @@
 //! Repair of damaged logs with `raft-kv wal salvage`.
 
 use crate::support::{
-    Cluster, Node, check, copy, done, eventually, let_lead, refused, set, wait_for_log,
+    Cluster, Node, check, copy, done, eventually, has_only_mark, let_lead, refused, set,
+    wait_for_log,
 };
 use raft_core::wal::InspectedFile;
 use raft_core::{Entry, Payload};
@@ -159,7 +160,7 @@ fn a_salvage_without_readable_entries_fails() {
     let to = format!("--to={}", new.display());
     let said = refused(&["wal", "salvage", "--id=1", &to, &data.display().to_string()]);
     assert!(said.contains("nothing can be salvaged"), "{said}");
-    assert!(!new.exists());
+    assert!(has_only_mark(&new));
 }
 
 /// Regression: the disk of node 2 went back in time, and a majority continued without an acknowledged write. The salvage of

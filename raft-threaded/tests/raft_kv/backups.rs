@@ -4,8 +4,8 @@ use std::net::Ipv4Addr;
 use std::path::Path;
 
 use crate::support::{
-    Cluster, Counter, add, ask, check, done, eventually, free_port, refused, run, set, shown, sum,
-    times_out,
+    Cluster, Counter, add, ask, check, done, eventually, free_port, has_only_mark, refused, run,
+    set, shown, sum, times_out,
 };
 use raft_core::NodeId;
 use raft_threaded::{BackupError, InitialMember, Server, ServerOptions, init, restore_backup};
@@ -179,7 +179,7 @@ fn an_embedding_program_can_back_up_and_restore_its_state() {
         .unwrap_err()
         .to_string();
     assert!(said.contains("expected a snapshot, which begins"), "{said}");
-    assert!(!new.exists(), "nothing is left of it");
+    assert!(has_only_mark(&new));
 
     // The checksums are right, and the state is not that of `raft-kv`.
     crate::support::refused(&["backup", "--verify", file.to_str().unwrap()]);

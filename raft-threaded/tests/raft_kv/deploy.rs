@@ -6,7 +6,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use crate::support::{
-    Authority, Client, Cluster, Value, done, eventually, free_port, get, raft_kv, shown,
+    Authority, Client, Cluster, Value, done, eventually, free_port, get, own_file_system, raft_kv,
+    shown,
 };
 
 fn deploy(file: &str) -> PathBuf {
@@ -244,4 +245,29 @@ fn a_host_name_without_a_number_is_refused() {
         );
     }
     assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 0);
+}
+
+/// Without their volumes, such pods would form an empty cluster.
+#[test]
+fn a_pod_with_a_list_gets_a_new_folder_only_on_a_mounted_volume() {
+    let run = |volume: &Path| {
+        let mut command = start("raft-kv-0", volume);
+        command.args(["--form-cluster", "--peers=1=127.0.0.1:1"]);
+        for address in ["CLIENT_ADDR", "PEER_ADDR", "METRICS_ADDR"] {
+            command.env(address, "127.0.0.1:0");
+        }
+        command.arg("--stop-with-stdin").output().unwrap()
+    };
+    let folder = tempfile::tempdir().unwrap();
+    let ran = run(folder.path());
+    let said = String::from_utf8_lossy(&ran.stderr);
+    assert!(said.contains("found no mount point"), "{said}");
+    assert_eq!(ran.status.code(), Some(1));
+
+    // An existing folder is used wherever it is.
+    fs::create_dir(folder.path().join("node-1")).unwrap();
+    assert!(run(folder.path()).status.success());
+    if let Some(volume) = own_file_system("-t tmpfs") {
+        assert!(run(&volume).status.success());
+    }
 }

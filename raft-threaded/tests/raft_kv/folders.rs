@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Command;
 
 use crate::support::{
-    Client, Cluster, Value, check, copy, done, own_file_system, raft_kv, run, set,
+    Client, Cluster, Value, check, copy, done, has_only_mark, own_file_system, raft_kv, run, set,
 };
 use raft_core::NodeId;
 use raft_threaded::{InitialMember, StartError};
@@ -66,7 +66,7 @@ fn a_log_can_be_salvaged_into_any_empty_folder() {
 }
 
 #[test]
-fn a_failed_salvage_leaves_no_files() {
+fn a_failed_salvage_leaves_only_its_mark() {
     let cluster = stopped();
     let (to, other) = (
         cluster.folder.path().join("new"),
@@ -82,7 +82,7 @@ fn a_failed_salvage_leaves_no_files() {
             .output()
             .unwrap();
         assert!(!ran.status.success(), "{ran:?}");
-        assert!(!to.exists(), "{from:?}");
+        assert!(has_only_mark(&to), "{from:?}");
     }
 }
 

@@ -1,11 +1,14 @@
 //! `serve --peers` with its flags, and `replace`.
 
 use std::fs;
+use std::path::Path;
+use std::process::Command;
 
 use raft_threaded::resp::Reply;
 
 use crate::support::{
-    Authority, Cluster, Node, check, done, eventually, free_port, get, run, set, wait_for_log,
+    Authority, Cluster, Node, check, done, eventually, free_port, get, has_only_mark, raft_kv,
+    refused, run, set, wait_for_log,
 };
 
 /// Gives each node the list of all, in an order of its own.
@@ -64,13 +67,15 @@ fn a_node_with_an_unfinished_restore_forms_no_cluster() {
     let unfinished = cluster.nodes[0].data.join("salvaging");
     fs::create_dir_all(&unfinished).unwrap();
     cluster.nodes[0].start();
-    wait_for_log(&cluster, 0, "holds an unfinished restore or salvage");
+    wait_for_log(&cluster, 0, "holds an unfinished restore");
     assert_eq!(fs::read_dir(&cluster.nodes[0].data).unwrap().count(), 1);
 
-    // A start with `--join` alone leaves an empty store there.
+    // In release 0.1.2, a start with `--join` alone left an empty store there.
     cluster.nodes[0].kill();
+    fs::remove_dir(&unfinished).unwrap();
     let joiner = raft_threaded::init_joiner(raft_core::NodeId(1), &cluster.nodes[0].data);
     joiner.unwrap();
+    fs::create_dir(&unfinished).unwrap();
     cluster.nodes[0].start();
     eventually("the node to refuse its folder", || {
         cluster.nodes[0].has_ended().then_some(())
@@ -80,6 +85,94 @@ fn a_node_with_an_unfinished_restore_forms_no_cluster() {
     fs::remove_dir(unfinished).unwrap();
     cluster.nodes.iter_mut().for_each(Node::start);
     cluster.nodes.iter().for_each(wait_until_member);
+}
+
+/// Runs `serve` for node 1 with these flags, and returns why it has not started.
+#[track_caller]
+fn refusal_to_serve(data: &Path, flags: &[&str]) -> String {
+    let data = format!("--data={}", data.display());
+    let ports = ["--peer-addr=127.0.0.1:0", "--client-addr=127.0.0.1:0"];
+    // A node that starts by mistake ends at once, and with success.
+    let serve = ["serve", "--id=1", "--stop-with-stdin", &data];
+    refused(&[&serve[..], &ports, flags].concat())
+}
+
+/// Regression: a restore from a damaged file left nothing. The nodes then formed an empty cluster,
+/// and acknowledged writes.
+#[test]
+fn a_failed_restore_keeps_empty_nodes_out_until_one_succeeds() {
+    let mut cluster = Cluster::started(1);
+    set(&cluster, 0, "kept");
+    let file = |name| cluster.folder.path().join(name).display().to_string();
+    let [backup, damaged, missing] = ["backup", "damaged", "missing"].map(file);
+    done(&["backup", "--to", &cluster.nodes[0].to(), &backup]);
+    let bytes = fs::read(&backup).unwrap();
+    fs::write(&damaged, &bytes[..bytes.len() - 10]).unwrap();
+    let node = &mut cluster.nodes[0];
+    node.stop();
+    let place = node.place();
+    let data = format!("--data={}", node.data.display());
+    let list = format!("--peers={place}");
+
+    // The folder of a node gets no mark.
+    refused(&["restore", &data, &place, &damaged]);
+    refused(&["restore", &data, "1=db1", &backup]);
+    assert!(!node.data.join("salvaging").exists());
+
+    for (place, file) in [
+        (place.as_str(), &damaged),
+        (place.as_str(), &missing),
+        ("1=db1", &backup),
+        ("1=0.0.0.0:7101", &backup),
+        ("db1:7101", &backup),
+    ] {
+        fs::remove_dir_all(&node.data).unwrap();
+        refused(&["restore", &data, place, file]);
+        for flags in [&["--form-cluster", &list][..], &["--join"], &[]] {
+            let said = refusal_to_serve(&node.data, flags);
+            assert!(said.contains("delete the subfolder salvaging"), "{said}");
+        }
+        let dir = format!("--dir={}", cluster.folder.path().display());
+        refused(&["init", &dir, "1=db1:7101"]);
+        assert!(has_only_mark(&node.data), "{place} {file}");
+    }
+
+    done(&["restore", &data, &place, &backup]);
+    assert!(!node.data.join("salvaging").exists());
+    node.start();
+    check(&cluster, 0, "kept");
+}
+
+/// A restore that waited for the other end of its pipe had left no mark yet.
+#[test]
+fn a_restore_is_marked_before_it_opens_its_backup() {
+    let folder = tempfile::tempdir().unwrap();
+    let [pipe, data] = ["pipe", "node"].map(|name| folder.path().join(name));
+    let made = Command::new("mkfifo").arg(&pipe).status().unwrap();
+    assert!(made.success());
+    let mut restore = raft_kv();
+    restore.args(["restore", "1=db1:7101", "--data"]);
+    let mut restore = restore.args([&data, &pipe]).spawn().unwrap();
+    eventually("the mark", || has_only_mark(&data).then_some(()));
+    restore.kill().unwrap();
+    restore.wait().unwrap();
+    let said = refusal_to_serve(&data, &["--form-cluster", "--peers=1=db1:7101"]);
+    assert!(said.contains("unfinished restore"), "{said}");
+}
+
+/// Regression: nodes that started before their volumes were mounted formed an empty cluster. Its
+/// acknowledged writes vanished when the volumes were back.
+#[test]
+fn a_node_with_a_list_does_not_start_while_its_volume_is_missing() {
+    let mount_point = tempfile::tempdir().unwrap();
+    let data = mount_point.path().join("raft-kv/node-1");
+    // The leader's `--replace-lost` also applies to a node that has only `--join` and the list.
+    for flag in ["--form-cluster", "--join"] {
+        let said = refusal_to_serve(&data, &[flag, "--peers=1=127.0.0.1:1"]);
+        assert!(said.contains("is missing; mount its volume"), "{said}");
+    }
+    raft_threaded::init_if_empty(raft_core::NodeId(1), &data).unwrap_err();
+    assert_eq!(fs::read_dir(mount_point.path()).unwrap().count(), 0);
 }
 
 /// The answers to the questions of a formation also cross encrypted connections.
@@ -195,6 +288,9 @@ fn a_wrong_list_is_refused_before_a_folder_is_created() {
         ("--peers=2=db2:7101", "expected this node, 1,"),
         ("--peers=1=db:7101,2=db:7101", "the same"),
         ("--peers=1=db1", "port"),
+        ("--peers=1=db1:0", "port"),
+        ("--peers=1=0.0.0.0:7101", "only for listening"),
+        ("--peers=1=db1:7101,2=[::]:7101", "only for listening"),
     ] {
         let serve = ["serve", "--id=1", "--peer-addr=127.0.0.1:0", &data];
         let ran = run(&[&serve[..], &["--form-cluster", flag]].concat());

@@ -9,7 +9,7 @@ use raft_core::wal::{Disk, DiskError};
 use raft_core::{ClusterId, NodeId};
 use raft_threaded::{FileDisk, Force};
 
-use crate::support::{Client, Cluster, Value, check, done, free_port, run, set};
+use crate::support::{Client, Cluster, Value, check, done, free_port, has_only_mark, run, set};
 
 /// Returns the files of a folder, with the times of their last changes.
 fn files(folder: &Path) -> BTreeMap<PathBuf, SystemTime> {
@@ -52,7 +52,7 @@ fn check_all_refused(data: &Path) {
             ran.err
         );
     }
-    assert!(!new.exists());
+    assert!(has_only_mark(&new));
 }
 
 /// Regression: after `lock` was deleted, a second process opened the log. The node went on

@@ -13,7 +13,8 @@ use raft_threaded::{BackupError, stream_backup};
 
 use crate::sizes::sized;
 use crate::support::{
-    Client, Cluster, RAFT_KV, Value, ask, check, done, eventually, lacks_programs, set,
+    Client, Cluster, RAFT_KV, Value, ask, check, done, eventually, has_only_mark, lacks_programs,
+    set,
 };
 
 /// Runs a script, in which `kv` is the program. Checks its exit code and a part of its messages.
@@ -103,7 +104,7 @@ fn a_backup_passes_through_each_kind_of_pipe() {
             "damaged",
         );
         shell(folder, &format!("{source} | {restore}"), 1, "damaged");
-        assert!(!folder.join("new").exists());
+        assert!(has_only_mark(&folder.join("new")));
     }
     shell(
         folder,

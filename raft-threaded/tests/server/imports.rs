@@ -276,8 +276,17 @@ fn a_store_with_a_position_of_its_own_is_imported_above_it() {
     assert_eq!(read(&start(&seat, machine).unwrap()), 7);
 }
 
+/// Checks that a folder has only the mark of an import, and then gives that import up.
+#[track_caller]
+fn check_marked(seat: &InitialMember) {
+    let refused = raft_threaded::init_if_empty(seat.node, &seat.data).unwrap_err();
+    assert!(refused.to_string().contains("unfinished import"));
+    fs::remove_dir(seat.data.join("unfinished-import")).unwrap();
+    fs::remove_dir(&seat.data).unwrap();
+}
+
 #[test]
-fn a_failed_import_names_the_cause_leaves_nothing_and_can_be_repeated() {
+fn a_failed_import_names_the_cause_leaves_a_mark_and_can_be_repeated() {
     let folder = tempfile::tempdir().unwrap();
     let seat = seat(folder.path(), 1);
     for (fault, expected) in [
@@ -294,7 +303,15 @@ fn a_failed_import_names_the_cause_leaves_nothing_and_can_be_repeated() {
         };
         let error = import_at(&seat, &machine).unwrap_err();
         assert!(error.to_string().contains(expected), "{fault:?}: {error}");
-        assert!(!seat.data.exists(), "{fault:?}");
+        check_marked(&seat);
+    }
+    for address in ["::1:2", "0.0.0.0:7101", "127.0.0.1:0"] {
+        let refused = InitialMember {
+            address: address.to_string(),
+            ..seat.clone()
+        };
+        import_at(&refused, &Sum::in_memory(7)).unwrap_err();
+        check_marked(&seat);
     }
     import_at(&seat, &Sum::in_memory(7)).unwrap();
     assert_eq!(read(&start(&seat, Sum::default()).unwrap()), 7);

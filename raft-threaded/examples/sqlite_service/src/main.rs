@@ -18,7 +18,7 @@ use std::time::Duration;
 use clap::Parser;
 use raft_threaded::raft_core::replica::ImportOptions;
 use raft_threaded::raft_core::{NodeId, PeerList};
-use raft_threaded::{Server, ServerOptions, import, init_if_empty};
+use raft_threaded::{Server, ServerOptions, import, init_if_empty, mark_unfinished};
 use tokio::runtime::Runtime;
 use tonic::service::Routes;
 use tonic::transport::server::TcpIncoming;
@@ -39,7 +39,7 @@ struct Arguments {
     /// Run only this node, instead of all
     #[arg(long)]
     node: Option<u64>,
-    /// The folder that contains the folders of the nodes
+    /// An existing folder inside the volume, for the folders of the nodes
     #[arg(long, default_value = "notes-data")]
     data: PathBuf,
     /// Create the cluster from this database, on the given node or the first one, and exit
@@ -61,6 +61,11 @@ fn run(arguments: Arguments) -> Result<()> {
     let list = list.form_cluster().replace_lost();
     let first = NodeId(arguments.node.unwrap_or(1));
     list.check(first)?;
+    // Nodes that created this folder could form an empty cluster while their volumes are missing.
+    if !arguments.data.is_dir() {
+        let data = arguments.data.display();
+        return Err(format!("{data} is missing; mount its volume, or create it if new").into());
+    }
 
     // Starting and waiting block, so they run on this thread, which is no worker of the runtime.
     let runtime = Runtime::new()?;
@@ -71,7 +76,9 @@ fn run(arguments: Arguments) -> Result<()> {
             continue;
         }
         let folder = arguments.data.join(format!("node-{node}"));
+        std::fs::create_dir_all(&folder)?;
         if let Some(file) = &arguments.import {
+            mark_unfinished(&folder.join("raft"))?;
             let old = Store::for_import(file, &folder)?;
             let options = ImportOptions::default();
             let imported = import(&folder.join("raft"), (node, address), &old, &options)?;

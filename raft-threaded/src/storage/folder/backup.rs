@@ -28,7 +28,7 @@ use crate::types::address::parse_address;
 use crate::types::error::{ClientError, StartError};
 use crate::types::remote_error::RemoteError;
 
-/// Reasons why a backup was not written or not restored. Nothing is left of it.
+/// Reasons why a backup was not written or not restored.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum BackupError {
@@ -186,8 +186,9 @@ pub(super) fn small_log() -> WalOptions {
 ///
 /// # Errors
 ///
-/// If the backup is damaged, the address is invalid, or the folder cannot be created or is not empty; it is then left as
-/// it was.
+/// If the folder cannot be created or is not empty; it is then left as it was. Also if the backup is
+/// missing or damaged, the address is invalid, or the disk is full. The folder then keeps a
+/// [mark](crate::mark_unfinished), as after a crash, and the call can be repeated.
 pub fn restore_backup(
     backup: &Path,
     node: (NodeId, &str),
@@ -208,13 +209,13 @@ pub fn restore_backup_with(
     data: &Path,
     rewrite: impl FnMut(Span, &mut dyn Source, &mut dyn Sink) -> Result<(), ImageError>,
 ) -> Result<(ClusterId, EntryId), BackupError> {
+    let mut target = Target::claim(data)?;
     let address = parse_address(address).map_err(|error| ClientError::address(address, error))?;
-    // A claim deletes what an interrupted attempt has left, so a wrong path has to fail first.
+    // The files of an interrupted attempt may be the only copy, so a wrong path has to fail first.
     let (mut disk, name) = streamed(backup)?;
     let cluster = ClusterId(random().map_err(StartError::from)?);
     let identity = identity_in(cluster, new_member(node)?);
-    let target = Target::claim(data)?;
-    let new = FileDisk::open(&target.begun)?;
+    let new = target.begin_store()?;
     let from = (&mut disk, name.as_str());
     let last = wal::restore_backup_with(
         from,

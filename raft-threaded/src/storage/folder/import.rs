@@ -92,21 +92,21 @@ impl ImportError {
 /// # Errors
 ///
 /// [`ImportError::Exists`] if the folder belongs to a cluster already; the machine is not called then.
-/// Also if the folder has other contents or cannot be written, if an argument is out of range, or if
-/// the machine or its image fails. The folder is left as it was.
+/// Also if the folder has other contents; it is left as it was. If it cannot be written, an argument
+/// is invalid, or the machine or its image fails, it keeps a [mark](crate::mark_unfinished).
 pub fn import<S: StateMachine>(
     data: &Path,
     (node, address): (NodeId, &str),
     machine: &S,
     options: &ImportOptions,
 ) -> Result<Imported, ImportError> {
+    let mut target = Target::claim_for_import(data).map_err(|error| not_claimed(data, error))?;
     let address = address_to_store(address)?;
-    let target = Target::claim_for_import(data).map_err(|error| not_claimed(data, error))?;
     let cluster = ClusterId(random().map_err(StartError::from)?);
     let identity = identity_in(cluster, new_member(node)?);
     let snapshot = FirstSnapshot::new(machine, identity, &address, since_1970(), options)?;
 
-    let new = FileDisk::open(&target.begun)?;
+    let new = target.begin_store()?;
     let created = snapshot.create_store(new.clone(), WalOptions::default());
     let last = created.map_err(|error| not_created(data, error))?;
     let filled = target.fill(new);

@@ -13,7 +13,7 @@ pub(crate) mod recordings;
 pub(crate) mod salvage;
 pub(crate) mod saved_recordings;
 pub(crate) mod snapshot_folders;
-mod target;
+pub(crate) mod target;
 
 use std::path::{Path, PathBuf};
 
@@ -23,6 +23,7 @@ use raft_core::{ClusterId, Configuration, Identity, Member, NodeId};
 use crate::base::disk_limit::DiskLimit;
 use crate::base::random::random;
 use crate::storage::disk::file::FileDisk;
+use crate::storage::disk::new_file::folder_of;
 use crate::storage::disk::private;
 use crate::storage::folder::target::{has_interrupted_import, has_interrupted_salvage};
 use crate::storage::identity::{identity_in, new_member};
@@ -183,7 +184,7 @@ fn check_places(seats: &[InitialMember]) -> Result<(), StartError> {
 ///
 /// # Errors
 ///
-/// If the folder cannot be created or is not empty.
+/// If the folder cannot be created or is not empty, or is [marked](crate::mark_unfinished).
 pub fn init_joiner(node: NodeId, data: &Path) -> Result<Identity, StartError> {
     let identity = identity_in(ClusterId::NONE, new_member(node)?);
     create(data, identity, &Configuration::default())?;
@@ -194,23 +195,27 @@ pub fn init_joiner(node: NodeId, data: &Path) -> Result<Identity, StartError> {
 /// identity in it. A program that gives its server a [list of peers](crate::Server::set_peers) calls
 /// this before each start.
 ///
+/// It never creates the parent of `data`. Create that once, inside the volume: a volume that is not
+/// mounted is then an error, and does not look like a first start or a lost disk.
+///
 /// # Errors
 ///
-/// If the folder belongs to another node, is in use, or has other files than those of a node.
-/// Also if it holds an unfinished import, restore or salvage, because an empty node could form an
-/// empty cluster in place of that data.
+/// If the parent is missing, or the folder belongs to another node, is in use, or has other files
+/// than those of a node. Also if it holds an unfinished import, restore or salvage, because an empty
+/// node could form an empty cluster in place of that data.
 pub fn init_if_empty(node: NodeId, data: &Path) -> Result<Identity, StartError> {
     let found = match data.is_dir().then(|| identity_of(data)) {
         None | Some(Err(StartError::NoLog { .. })) => None,
         Some(found) => Some(found?),
     };
-    // `init_joiner` accepts such a folder, so it may also hold an empty store.
-    if found.is_none_or(|identity| identity.cluster == ClusterId::NONE) {
-        check_no_salvage(data)?;
-    }
     let Some(identity) = found else {
+        check_parent(data)?;
         return init_joiner(node, data);
     };
+    // Release 0.1.2 created empty stores beside the mark.
+    if identity.cluster == ClusterId::NONE {
+        check_no_salvage(data)?;
+    }
     if identity.member.node != node {
         return Err(StartError::WrongNode {
             directory: data.to_path_buf(),
@@ -219,6 +224,21 @@ pub fn init_if_empty(node: NodeId, data: &Path) -> Result<Identity, StartError> 
         });
     }
     Ok(identity)
+}
+
+/// Refuses a data folder whose parent is missing, as it is on a volume that is not mounted.
+fn check_parent(data: &Path) -> Result<(), StartError> {
+    let parent = folder_of(data);
+    let exists = parent.try_exists();
+    if exists.map_err(|error| StartError::data(data, error))? {
+        return Ok(());
+    }
+    let cause = format!(
+        "its parent {} is missing; mount its volume, or create that parent if the volume is mounted \
+         and new",
+        parent.display()
+    );
+    Err(StartError::data(data, std::io::Error::other(cause)))
 }
 
 fn create(
@@ -284,7 +304,11 @@ fn check_log(directory: &Path) -> Result<(), StartError> {
     if names.iter().any(|name| is_log(name)) {
         return Ok(());
     }
-    Err(without_log(directory, &names).unwrap_or_else(|| recovery(directory, RecoveryError::Empty)))
+    if let Some(error) = without_log(directory, &names) {
+        return Err(error);
+    }
+    check_no_salvage(directory)?;
+    Err(recovery(directory, RecoveryError::Empty))
 }
 
 /// Refuses the folder of an interrupted import. As an empty node, it could create an empty cluster.
@@ -298,7 +322,7 @@ fn check_no_import(directory: &Path) -> Result<(), StartError> {
     Ok(())
 }
 
-/// Refuses a folder in which a restore or salvage runs, or was interrupted.
+/// Refuses a folder in which a restore or salvage runs, has failed, or was interrupted.
 fn check_no_salvage(directory: &Path) -> Result<(), StartError> {
     if !directory.join(SALVAGING).is_dir() {
         return Ok(());
@@ -344,7 +368,8 @@ const NOBODYS: [&str; 3] = ["fresh", "lost+found", SALVAGING];
 /// Checks that a folder is free for a new log, which would overwrite files with the names that it uses.
 pub(crate) fn check_unused(directory: &Path) -> Result<(), StartError> {
     check_no_import(directory)?;
-    check_names(directory, FileDisk::look_into(directory)?)
+    check_names(directory, FileDisk::look_into(directory)?)?;
+    check_no_salvage(directory)
 }
 
 /// Checks that a folder with these files is free for a new log.

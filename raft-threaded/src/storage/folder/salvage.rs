@@ -20,12 +20,13 @@ use crate::types::error::{SalvageError, StartError};
 ///
 /// If a folder is in use or holds no log, if neither entries nor a snapshot can be read, or if the folders belong to
 /// different clusters. Also if the new folder cannot be created or is not empty; it is then left as it was.
+/// After any other error, the new folder keeps a [mark](crate::mark_unfinished).
 pub fn salvage(folders: &[PathBuf], node: NodeId, to: &Path) -> Result<Salvaged, SalvageError> {
+    let mut target = Target::claim(to)?;
     let disks = folders.iter().map(|folder| open_to_read(folder));
     let mut disks = disks.collect::<Result<Vec<FileDisk>, StartError>>()?;
     let member = new_member(node)?;
-    let target = Target::claim(to)?;
-    let new = FileDisk::open(&target.begun)?;
+    let new = target.begin_store()?;
     let salvaged = wal::salvage(&mut disks, new.clone(), member, WalOptions::default());
     let salvaged = salvaged.map_err(|error| match error {
         wal::SalvageError::Strange {

@@ -4,6 +4,9 @@
 //! any folder, including the root of a file system. Its files are then listed, and moved one by one.
 //! The removal of the list completes the store. Until then, the next attempt starts over.
 //!
+//! The temporary folder is also the mark of an unfinished attempt. It stays after any failure, and
+//! no empty node is created beside it: such nodes could form an empty cluster in place of the data.
+//!
 //! Invariant: a file is deleted from the target folder only while the list names all files there.
 //! A node adds a segment at each start, so the folder of a node that has run is never emptied.
 
@@ -13,7 +16,7 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use raft_core::collections::sort_by_key;
-use raft_core::wal::Disk;
+use raft_core::wal::{Disk, RecoveryError};
 
 use crate::storage::disk::file::FileDisk;
 use crate::storage::disk::private;
@@ -23,34 +26,63 @@ use crate::types::error::{IMPORTING, SALVAGING, StartError};
 /// The list in a temporary folder: the names of the store's files, in the order of their moves.
 const MOVES: &str = "moves";
 
-/// The target folder. Dropping it before it is filled removes what was written.
+/// Marks a data folder as one whose import or restore has begun. Until one has succeeded there, or
+/// an operator has deleted the mark, no empty node is created in the folder.
+///
+/// [`import`](crate::import) and [`restore_backup`](crate::restore_backup) do this as their first
+/// step. Call it before steps of your own that can fail, such as opening or downloading the data.
+/// The folder of a node stays unchanged, and those calls refuse it.
+///
+/// # Errors
+///
+/// If the folder cannot be created, is in use, or has other files.
+pub fn mark_unfinished(data: &Path) -> Result<(), StartError> {
+    if has_interrupted_import(data) {
+        return Ok(());
+    }
+    match Target::claim(data) {
+        Ok(_)
+        | Err(StartError::Recovery {
+            error: RecoveryError::Exists { .. },
+            ..
+        }) => Ok(()),
+        Err(error) => Err(error),
+    }
+}
+
+/// The steps of an attempt.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Step {
+    /// Any files are those of an earlier attempt.
+    Marked,
+    Writing,
+    Filled,
+}
+
+/// The target folder. Dropping it before it is filled removes what was written, but not the mark.
 pub(crate) struct Target<'a> {
     folder: &'a Path,
     /// The temporary folder.
-    pub(crate) begun: PathBuf,
-    /// Whether the target folder was created here. It is removed again unless it is filled.
-    is_made: bool,
-    /// Whether the temporary folder has to stay, as the mark of an earlier, interrupted attempt.
-    keeps_mark: bool,
+    begun: PathBuf,
+    step: Step,
     /// Keeps a node or a second attempt out of the target folder.
     _lock: FileDisk,
 }
 
 impl<'a> Target<'a> {
-    /// Claims a folder for a salvage or a restore.
+    /// Claims and marks a folder for a salvage or a restore.
     pub(crate) fn claim(folder: &'a Path) -> Result<Self, StartError> {
         Self::claim_with(folder, SALVAGING)
     }
 
-    /// Claims a folder for an import. No other node can be created there until it has ended.
+    /// Claims and marks a folder for an import.
     pub(crate) fn claim_for_import(folder: &'a Path) -> Result<Self, StartError> {
         Self::claim_with(folder, IMPORTING)
     }
 
     fn claim_with(folder: &'a Path, temporary: &str) -> Result<Self, StartError> {
         let failed = |error| StartError::data(folder, error);
-        let is_made = !folder.is_dir();
-        if !is_made {
+        if folder.is_dir() {
             check_claimable(folder, temporary)?;
         }
         FileDisk::create_directory(folder).map_err(failed)?;
@@ -59,16 +91,21 @@ impl<'a> Target<'a> {
         check_claimable(folder, temporary)?;
 
         let begun = folder.join(temporary);
-        let target = Self {
+        FileDisk::create_directory(&begun).map_err(failed)?;
+        Ok(Self {
             folder,
-            keeps_mark: begun.is_dir(),
             begun,
-            is_made,
+            step: Step::Marked,
             _lock: lock,
-        };
-        FileDisk::create_directory(&target.begun).map_err(failed)?;
-        target.clear(&mut || ()).map_err(failed)?;
-        Ok(target)
+        })
+    }
+
+    /// Deletes what an earlier attempt has left, and returns the disk for the new store.
+    pub(crate) fn begin_store(&mut self) -> Result<FileDisk, StartError> {
+        self.step = Step::Writing;
+        let cleared = self.clear(&mut || ());
+        cleared.map_err(|error| StartError::data(self.folder, error))?;
+        FileDisk::open(&self.begun)
     }
 
     /// Moves the complete new store into the target folder.
@@ -99,8 +136,7 @@ impl<'a> Target<'a> {
         }
 
         fs::remove_file(self.begun.join(MOVES))?;
-        self.is_made = false;
-        self.keeps_mark = false;
+        self.step = Step::Filled;
         sync(&self.begun)?;
         after_step();
         Ok(())
@@ -131,13 +167,16 @@ impl<'a> Target<'a> {
 }
 
 impl Drop for Target<'_> {
-    /// Removes the temporary folder. If that fails, the next attempt removes it.
+    /// Ignores errors: the next attempt deletes the files, and a member ignores a mark.
     fn drop(&mut self) {
-        if self.clear(&mut || ()).is_ok() && !self.keeps_mark {
-            let _ = fs::remove_dir(&self.begun);
+        if self.step != Step::Marked {
+            let _ = self.clear(&mut || ());
         }
-        if self.is_made {
-            let _ = fs::remove_dir(self.folder);
+        if self.step == Step::Filled {
+            // An import may follow a failed restore, or `mark_unfinished`.
+            for mark in [IMPORTING, SALVAGING] {
+                let _ = fs::remove_dir(self.folder.join(mark));
+            }
         }
     }
 }
@@ -236,9 +275,9 @@ mod tests {
     }
 
     /// Writes a store of several files to the temporary folder.
-    fn write_store(target: &Target<'_>, node: u64) -> FileDisk {
+    fn write_store(target: &mut Target<'_>, node: u64) -> FileDisk {
         let identity = identity_in(raft_core::ClusterId(1), new_member(NodeId(node)).unwrap());
-        let mut disk = FileDisk::open(&target.begun).unwrap();
+        let mut disk = target.begin_store().unwrap();
         Wal::create(&mut disk, identity, &Configuration::default()).unwrap();
         Wal::recover(disk.clone(), small_log()).unwrap();
         fs::write(target.begun.join(format!("{node}.snap")), "").unwrap();
@@ -249,9 +288,9 @@ mod tests {
     fn crashes_of_fill(temporary: &str) -> Crashes {
         let mut crashes = Crashes::new();
         let folder = crashes.root.path().join("data");
-        let target = Target::claim_with(&folder, temporary).unwrap();
+        let mut target = Target::claim_with(&folder, temporary).unwrap();
         crashes.add(&folder);
-        let new = write_store(&target, 1);
+        let new = write_store(&mut target, 1);
         let filled = target.fill_in_steps(new, &mut || crashes.add(&folder));
         filled.unwrap();
         crashes
@@ -277,13 +316,13 @@ mod tests {
                 assert_eq!(has_interrupted_import(folder), temporary == IMPORTING);
                 if temporary == IMPORTING {
                     open(folder).unwrap_err();
-                    init_joiner(NodeId(3), folder).unwrap_err();
                 }
+                init_joiner(NodeId(3), folder).unwrap_err();
                 // Only the moves of a salvage can have left a whole store.
                 let found = init_if_empty(NodeId(1), folder).map(|identity| identity.cluster);
                 assert_ne!(found.ok(), Some(raft_core::ClusterId::NONE));
-                let target = Target::claim_with(folder, temporary).unwrap();
-                let new = write_store(&target, 2);
+                let mut target = Target::claim_with(folder, temporary).unwrap();
+                let new = write_store(&mut target, 2);
                 target.fill(new).unwrap();
                 assert_eq!(identity_of(folder).unwrap().member.node, NodeId(2));
                 assert!(!folder.join("1.snap").exists() && !folder.join(temporary).exists());
@@ -291,15 +330,41 @@ mod tests {
         }
     }
 
-    /// Regression: the second attempt removed the mark, and the nodes formed an empty cluster.
+    /// Regression: a failed attempt removed the mark, and the nodes formed an empty cluster.
     #[test]
-    fn a_failed_attempt_keeps_the_mark_of_an_interrupted_one() {
+    fn an_attempt_that_fails_at_any_step_leaves_only_its_mark() {
         for temporary in [IMPORTING, SALVAGING] {
-            let crashes = crashes_of_fill(temporary);
-            let folder = &crashes.folders[0];
-            drop(Target::claim_with(folder, temporary).unwrap());
-            let refused = init_if_empty(NodeId(1), folder).unwrap_err();
-            assert!(matches!(refused, StartError::NotEmpty { file, .. } if file == temporary));
+            let folder = tempfile::tempdir().unwrap();
+            for has_written in [false, true] {
+                let mut target = Target::claim_with(folder.path(), temporary).unwrap();
+                if has_written {
+                    write_store(&mut target, 1);
+                }
+                drop(target);
+                let refused = init_if_empty(NodeId(1), folder.path()).unwrap_err();
+                assert!(matches!(refused, StartError::NotEmpty { file, .. } if file == temporary));
+            }
+            // The mark is empty, and its removal gives the attempt up.
+            fs::remove_dir(folder.path().join(temporary)).unwrap();
+            init_if_empty(NodeId(1), folder.path()).unwrap();
+        }
+    }
+
+    #[test]
+    fn an_early_mark_lasts_until_an_attempt_succeeds_and_spares_the_folder_of_a_node() {
+        for temporary in [IMPORTING, SALVAGING] {
+            let root = tempfile::tempdir().unwrap();
+            let folder = root.path().join("data");
+            mark_unfinished(&folder).unwrap();
+            init_if_empty(NodeId(1), &folder).unwrap_err();
+            drop(Target::claim_with(&folder, temporary).unwrap());
+
+            mark_unfinished(&folder).unwrap();
+            let mut target = Target::claim_with(&folder, temporary).unwrap();
+            let new = write_store(&mut target, 1);
+            target.fill(new).unwrap();
+            mark_unfinished(&folder).unwrap();
+            assert!(!folder.join(IMPORTING).exists() && !folder.join(SALVAGING).exists());
         }
     }
 

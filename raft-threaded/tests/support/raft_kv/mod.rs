@@ -174,3 +174,9 @@ pub fn newest_segment(data: &Path) -> PathBuf {
         .max()
         .unwrap()
 }
+
+/// Returns whether a data folder has the mark of an unfinished restore or salvage, and no files.
+pub fn has_only_mark(data: &Path) -> bool {
+    let count = |folder: &Path| std::fs::read_dir(folder).map(Iterator::count).ok();
+    count(data) == Some(1) && count(&data.join("salvaging")) == Some(0)
+}

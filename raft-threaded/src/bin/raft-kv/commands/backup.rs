@@ -7,11 +7,11 @@ use raft_core::wal::{Chunk, SnapshotError};
 use raft_core::{EntryId, Index, NodeId};
 use raft_threaded::kv::{self, KvRestored, KvVerified};
 use raft_threaded::resp::Reply;
-use raft_threaded::{save_backup, save_export, stream_backup, stream_export};
+use raft_threaded::{mark_unfinished, save_backup, save_export, stream_backup, stream_export};
 
 use crate::args::nodes::NodeAddress;
 use crate::args::{counted, paths};
-use crate::failure::Failure;
+use crate::failure::{Failure, not_understood};
 use crate::request::target::Target;
 use crate::request::{CallError, ask, confirming_read, text};
 use crate::stream::Stream;
@@ -53,14 +53,17 @@ it, by the clock of this machine; other lifetimes go on where the backup left th
   db7$ raft-kv restore --data node-7 7=db7:7101 monday.backup
   db7$ raft-kv serve --id 7 --data node-7 --peer-addr 0.0.0.0:7101 --secret-file secret
   db8$ raft-kv serve --join --id 8 --data node-8 --peer-addr 0.0.0.0:7101 --secret-file secret
-  db7$ raft-kv attach 8=db8:7101")]
+  db7$ raft-kv attach 8=db8:7101
+
+After a failure, the folder keeps the subfolder `salvaging`, and no node starts there. Repeat the
+restore, or delete that subfolder to give it up.")]
 pub(crate) struct Restore {
     /// The data folder to create for the node.
     #[arg(long, value_name = "DIR", value_parser = paths::folder())]
     data: PathBuf,
     /// The node, and the address at which its peers will reach it.
     #[arg(value_name = "ID=HOST:PORT")]
-    node: NodeAddress,
+    node: String,
     /// The backup, or - for standard input.
     #[arg(value_name = "FILE", value_parser = paths::input())]
     file: PathBuf,
@@ -157,6 +160,9 @@ fn part(reply: &Reply) -> Result<Chunk, CallError> {
 
 pub(crate) fn restore(arguments: &Restore) -> Result<(), Failure> {
     let Restore { data, node, file } = arguments;
+    // A script may start the nodes after any failure, including a mistyped address.
+    mark_unfinished(data)?;
+    let node: NodeAddress = node.parse().map_err(not_understood)?;
     let KvRestored {
         cluster,
         last,

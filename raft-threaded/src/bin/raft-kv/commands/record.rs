@@ -26,7 +26,7 @@ If a node does not answer, the file has the others, and the exit code is 1.
 
 Examples:
   raft-kv record --from db1:6379,db2:6379,db3:6379 night.rec
-  raft-kv record --data /var/lib/raft-kv/node-2 db2.rec
+  raft-kv record --data /var/lib/raft-kv/data/node-2 db2.rec
   raft-kv record - | raft-sim incident -")]
 pub(crate) struct Arguments {
     #[command(flatten)]

@@ -54,12 +54,12 @@ To change them, restart one node at a time. Raise --election-timeout-ms on all n
 Examples:
   raft-kv serve --id 1 --data node-1 --peer-addr 127.0.0.1:7101
   raft-kv serve --join --id 4 --data node-4 --peer-addr 0.0.0.0:7104 --secret-file secret --client-addr 0.0.0.0:6379 --require-pass-file password
-  raft-kv serve --id 2 --data node-2 --peer-addr 0.0.0.0:7101 --secret-file secret --form-cluster --peers 1=db1:7101,2=db2:7101,3=db3:7101
+  raft-kv serve --id 2 --data /mnt/volume/raft-kv/node-2 --peer-addr 0.0.0.0:7101 --secret-file secret --form-cluster --peers 1=db1:7101,2=db2:7101,3=db3:7101
   raft-kv serve --config /etc/raft-kv/node.toml --log debug"
 )]
 pub(crate) struct Arguments {
     /// Create the data folder if it is missing or empty, and wait to be attached to a cluster. If the folder already
-    /// belongs to a cluster, the flag has no effect.
+    /// belongs to a cluster, the flag has no effect. With --peers, the folder's parent has to exist.
     #[arg(long)]
     join: bool,
     /// A TOML file with any of the settings below, with underscores in their names: client_addr = "…".
@@ -98,11 +98,13 @@ pub(crate) fn run(arguments: Box<Arguments>) -> Result<(), Failure> {
         .ok_or_else(|| not_understood(WHICH_ADDRESS))?;
     let clients = settings.client_addr;
     let clients = clients.unwrap_or_else(|| SocketAddr::from(([127, 0, 0, 1], 6379)));
-    let listened = [(peer_addr, "peers"), (clients, "clients")];
-    let if_empty = match (settings.form_cluster, arguments.join) {
-        (true, _) => IfEmpty::Form,
-        (false, true) => IfEmpty::Join,
-        (false, false) => IfEmpty::Fail,
+    let mut listened = vec![(peer_addr, "peers"), (clients, "clients")];
+    listened.extend(settings.metrics_addr.map(|address| (address, "metrics")));
+    let may_be_empty = settings.form_cluster || arguments.join;
+    let if_empty = match (may_be_empty, &peers) {
+        (true, Some(_)) => IfEmpty::FollowList,
+        (true, None) => IfEmpty::Join,
+        (false, _) => IfEmpty::Fail,
     };
     let mut server = ServerOptions::new(&data, peer_addr);
     server.node = node;
@@ -200,8 +202,9 @@ enum IfEmpty {
     Fail,
     /// It waits to be attached.
     Join,
-    /// It creates or joins the cluster of its peers.
-    Form,
+    /// It may become a voter without an operator: by its own flags, or by the leader's
+    /// `--replace-lost`.
+    FollowList,
 }
 
 /// Creates the data folder if there is none and the node may be empty. Fails if the folder belongs
@@ -220,7 +223,7 @@ fn prepare(
     if is_empty && if_empty != IfEmpty::Fail {
         let id = NodeId(asked.ok_or_else(|| not_understood(WHICH_NODE))?);
         check_free(listened)?;
-        let identity = if if_empty == IfEmpty::Form {
+        let identity = if if_empty == IfEmpty::FollowList {
             init_if_empty(id, data)?
         } else {
             init_joiner(id, data)?
@@ -233,8 +236,8 @@ fn prepare(
         );
         return Ok(());
     }
-    // An earlier start may have created an empty store beside an unfinished restore.
-    if let (Ok(identity), IfEmpty::Form) = (&found, if_empty)
+    // Release 0.1.2 may have created an empty store beside an unfinished restore.
+    if let (Ok(identity), IfEmpty::FollowList) = (&found, if_empty)
         && identity.cluster == ClusterId::NONE
     {
         init_if_empty(identity.member.node, data)?;

@@ -72,7 +72,8 @@ pub(super) struct Settings {
     #[serde(deserialize_with = "written::peers")]
     peers: Vec<List<Peer>>,
     /// Become a voter without an operator: create the cluster if all of --peers are empty, and
-    /// otherwise join it. Creates the data folder, as --join does.
+    /// otherwise join it. Creates the data folder, but never its parent: put that inside the
+    /// volume, so that the node does not start while the volume is not mounted.
     #[arg(long)]
     #[serde(alias = "form-cluster")]
     pub(super) form_cluster: bool,
