@@ -15,7 +15,7 @@ use crate::net::security::Credentials;
 #[cfg(feature = "tls")]
 use crate::net::tls::{Secret, TlsOptions};
 use crate::runtime::hosted::DeletionHook;
-use crate::types::address::{is_one_place, parse_address};
+use crate::types::address::{check_not_for_listening, is_one_place, parse_member_address};
 
 /// The data folder, addresses and tunables of a [`Host`](crate::Host).
 #[derive(Clone, Debug)]
@@ -135,8 +135,9 @@ pub(super) enum AddressForm {
 impl AddressForm {
     /// Returns an address in normal form, or the reason why the text is none.
     pub(super) fn parse(self, text: &str) -> Result<String, String> {
+        check_not_for_listening(text).map_err(|error| error.to_string())?;
         match self {
-            Self::Socket => parse_address(text).map_err(|error| error.to_string()),
+            Self::Socket => parse_member_address(text).map_err(|error| error.to_string()),
             Self::Opaque if (1..=ADDRESS_BYTES_MAX).contains(&text.len()) => Ok(text.to_string()),
             Self::Opaque => Err(format!(
                 "expected 1 to {ADDRESS_BYTES_MAX} bytes, found {}",

@@ -31,7 +31,7 @@ pub use self::handshake::{Hello, HelloError, Introduction, Opening};
 use self::tcp::who_is::AskError;
 use crate::net::dns::Found;
 pub use crate::net::frame::FrameError;
-use crate::types::address::InvalidAddress;
+use crate::types::address::{InvalidAddress, check_not_for_listening};
 
 /// The room in a message for all but its commands.
 pub(crate) const MESSAGE_OVERHEAD_BYTES: u64 = 8 << 20;
@@ -183,8 +183,9 @@ pub(crate) trait PeerTransport: Send {
         None
     }
 
-    /// Parses the new address of a member. By default every text is an address.
+    /// Parses the new address of a member. By default, only those for listening are refused.
     fn parse_address(&self, text: &str) -> Result<String, InvalidAddress> {
+        check_not_for_listening(text)?;
         Ok(text.to_string())
     }
 

@@ -96,6 +96,13 @@ pub enum InvalidAddress {
         max = NAME_MAX
     )]
     Name(usize),
+    /// The host is `0.0.0.0` or `[::]`, which leads each peer to its own machine.
+    #[error(
+        "{expected}; found '{0}', which is only for listening: give the name or address at which \
+         other machines reach this one",
+        expected = EXPECTED
+    )]
+    Unspecified(String),
 }
 
 /// Reasons why a text is not a list of nodes with their addresses.
@@ -218,6 +225,34 @@ pub fn parse_address(text: &str) -> Result<String, InvalidAddress> {
     Ok(format!("{host}:{port}"))
 }
 
+/// Parses the address that a member gets. A client may connect to `0.0.0.0`, but peers must not.
+pub(crate) fn parse_member_address(text: &str) -> Result<String, InvalidAddress> {
+    let address = parse_address(text)?;
+    check_not_for_listening(&address)?;
+    // Resolvers also read `0` and `0.0` as 0.0.0.0.
+    match address.rsplit_once(':') {
+        Some((host, _)) if host.chars().all(|c| matches!(c, '0' | '.')) => {
+            Err(InvalidAddress::Unspecified(host.to_string()))
+        }
+        Some(_) | None => Ok(address),
+    }
+}
+
+/// Refuses a socket address that stands for any interface or any port. Other texts pass, because a
+/// custom transport may understand them.
+pub(crate) fn check_not_for_listening(text: &str) -> Result<(), InvalidAddress> {
+    let Ok(address) = bare(text).parse::<SocketAddr>() else {
+        return Ok(());
+    };
+    if address.ip().to_canonical().is_unspecified() {
+        return Err(InvalidAddress::Unspecified(address.ip().to_string()));
+    }
+    if address.port() == 0 {
+        return Err(InvalidAddress::Port("0".to_string()));
+    }
+    Ok(())
+}
+
 /// Parses an address to listen on: `ip:port`, or `localhost:port` for 127.0.0.1. The same characters around it are
 /// dropped as by [`parse_address`].
 ///
@@ -260,7 +295,8 @@ pub fn parse_node_id(text: &str) -> Result<NodeId, NodeIdError> {
 ///
 /// # Errors
 ///
-/// The first invalid node, a node with two addresses, or an empty list.
+/// The first invalid node, a node with two addresses, or an empty list. Addresses that are only for
+/// listening, such as `0.0.0.0:7101`, are invalid.
 pub fn parse_nodes(text: &str) -> Result<Vec<(NodeId, String)>, InvalidNode> {
     let items = split_list(text);
     let nodes = items.iter().map(|item| parse_node(item));
@@ -308,7 +344,7 @@ fn parse_node(text: &str) -> Result<(NodeId, String), InvalidNode> {
         found: id.to_string(),
         error,
     })?;
-    let address = parse_address(address).map_err(|error| InvalidNode::Address {
+    let address = parse_member_address(address).map_err(|error| InvalidNode::Address {
         found: address.to_string(),
         error,
     })?;

@@ -81,6 +81,23 @@ fn invalid_addresses_are_refused_with_the_cause() {
     }
 }
 
+/// Regression: a leader committed `0.0.0.0` as its address, so each peer dialled its own machine.
+#[test]
+fn an_address_for_listening_is_no_address_of_a_member() {
+    for host in ["0.0.0.0", "[::]", "::", "[0:0::0]", "[::ffff:0.0.0.0]", "0"] {
+        let address = format!("{host}:7101");
+        let said = parse_member_address(&address).unwrap_err().to_string();
+        assert!(said.contains("only for listening"), "{host}: {said}");
+        parse_nodes(&format!("1=db1:7101,2={address}")).unwrap_err();
+        // A client reaches a node on its own machine in this way.
+        parse_address(&address).unwrap();
+    }
+    for address in ["10.0.0.0:7101", "[::1]:7101", "db0:7101"] {
+        assert_eq!(parse_member_address(address).as_deref(), Ok(address));
+    }
+    assert_eq!(check_not_for_listening("queue:0"), Ok(()));
+}
+
 #[test]
 fn a_client_port_is_found_beside_a_stored_ipv6_address_without_brackets() {
     for stored in ["[fd00::a]:7101", "fd00::a:7101"] {

@@ -368,6 +368,33 @@ fn a_detached_node_does_not_return_with_an_empty_disk() {
     assert_eq!(refused, Err(no_member.into()));
 }
 
+/// Regression: a leader committed its listed address, 0.0.0.0, at which no peer could reach it.
+#[test]
+fn an_address_for_listening_is_refused_over_any_transport() {
+    let [one, two, _] = THREE;
+    for switch in [None, Some(Switch::default())] {
+        let mut nodes = Nodes::new(switch);
+        let server = nodes.start_without_list(one);
+        for wrong in ["0.0.0.0:7101", "[::]:7101", "127.0.0.1:0"] {
+            for [own, other] in [[wrong, "127.0.0.1:1"], ["127.0.0.1:1", wrong]] {
+                let refused = server.set_peers(PeerList::new([(one, own), (two, other)]));
+                assert!(matches!(refused, Err(PeersError::Address { .. })));
+            }
+            let client = server.client();
+            for refused in [
+                client.init(one, wrong).map(drop),
+                client.set_address(one, wrong).map(drop),
+                client.replace(two, wrong).map(drop),
+            ] {
+                assert!(
+                    matches!(refused, Err(ClientError::Address { .. })),
+                    "{refused:?}"
+                );
+            }
+        }
+    }
+}
+
 #[test]
 fn a_wrong_list_or_folder_is_refused() {
     let [one, two, _] = THREE;

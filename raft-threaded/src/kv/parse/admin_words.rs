@@ -8,7 +8,9 @@ use raft_core::{EntryId, Index, NodeId, Term};
 
 use super::table::{is, shown};
 use crate::base::text;
-use crate::types::address::{InvalidNode, parse_address, parse_node_id, parse_nodes, split_list};
+use crate::types::address::{
+    InvalidNode, parse_member_address, parse_node_id, parse_nodes, split_list,
+};
 use crate::types::membership::Force;
 
 /// The arguments after a command's name: operands, then options in any order.
@@ -143,7 +145,7 @@ pub(crate) fn node_addresses(words: &[Bytes]) -> Result<Option<Vec<(NodeId, Stri
 
 fn address(word: &Bytes) -> Result<String, String> {
     let text = String::from_utf8_lossy(word);
-    parse_address(&text).map_err(|error| {
+    parse_member_address(&text).map_err(|error| {
         let found = shown(word).into_owned();
         refusal(&InvalidNode::Address { found, error })
     })

@@ -19,6 +19,7 @@ use crate::runtime::main_loop::io::Io;
 use crate::runtime::request::{AdminOutcome, MemberOp};
 use crate::transport::identify::ask_newcomer;
 use crate::transport::{Inquiry, Introduction};
+use crate::types::address::check_not_for_listening;
 use crate::types::address::is_one_place;
 use crate::types::error::{ClientError, JoinerError};
 use crate::types::membership::{Force, Move};
@@ -273,7 +274,8 @@ fn check_leader_address(io: &Io, status: &Status<'_>) -> Result<(), ClientError>
     };
     let address = status.configuration.addresses.get(&leader);
     let address = address.map_or("", String::as_str);
-    if address.is_empty() && io.transport.parse_address(address).is_err() {
+    let is_missing = address.is_empty() && io.transport.parse_address(address).is_err();
+    if is_missing || check_not_for_listening(address).is_err() {
         return Err(ClientError::NoAddress { node: leader.node });
     }
     Ok(())

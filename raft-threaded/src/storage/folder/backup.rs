@@ -24,7 +24,7 @@ use crate::storage::export::export_id;
 use crate::storage::folder::recovery;
 use crate::storage::folder::target::Target;
 use crate::storage::identity::{identity_in, new_member};
-use crate::types::address::parse_address;
+use crate::types::address::parse_member_address;
 use crate::types::error::{ClientError, StartError};
 use crate::types::remote_error::RemoteError;
 
@@ -210,7 +210,8 @@ pub fn restore_backup_with(
     rewrite: impl FnMut(Span, &mut dyn Source, &mut dyn Sink) -> Result<(), ImageError>,
 ) -> Result<(ClusterId, EntryId), BackupError> {
     let mut target = Target::claim(data)?;
-    let address = parse_address(address).map_err(|error| ClientError::address(address, error))?;
+    let address =
+        parse_member_address(address).map_err(|error| ClientError::address(address, error))?;
     // The files of an interrupted attempt may be the only copy, so a wrong path has to fail first.
     let (mut disk, name) = streamed(backup)?;
     let cluster = ClusterId(random().map_err(StartError::from)?);

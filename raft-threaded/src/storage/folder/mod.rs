@@ -27,7 +27,9 @@ use crate::storage::disk::new_file::folder_of;
 use crate::storage::disk::private;
 use crate::storage::folder::target::{has_interrupted_import, has_interrupted_salvage};
 use crate::storage::identity::{identity_in, new_member};
-use crate::types::address::{InvalidAddress, is_one_place, parse_address};
+use crate::types::address::{
+    InvalidAddress, check_not_for_listening, is_one_place, parse_member_address,
+};
 use crate::types::error::{IMPORTING, SALVAGING, SALVAGING_MOVES, StartError};
 
 /// An initial member of a new cluster: its id, its data folder and its address.
@@ -47,13 +49,20 @@ pub struct InitialMember {
 ///
 /// # Errors
 ///
-/// If two nodes have the same id, or the same address in any spelling, if an IPv6 address is
-/// ambiguous, or if a folder is not empty: no folder was created. If creating a folder fails,
-/// repeat the same call: it continues with the folders that were already created.
+/// If two nodes have the same id, or the same address in any spelling, if an address is ambiguous
+/// or only for listening, or if a folder is not empty: no folder was created. If creating a folder
+/// fails, repeat the same call: it continues with the folders that were already created.
 pub fn init(members: &[InitialMember]) -> Result<ClusterId, StartError> {
     let mut seats = members.to_vec();
     for seat in &mut seats {
-        seat.address = address_to_store(&seat.address)?;
+        // Nobody connects to an only member, so it may use any free port until it gets peers.
+        let has_any_port = matches!(
+            check_not_for_listening(&seat.address),
+            Err(InvalidAddress::Port(_))
+        );
+        if members.len() > 1 || !has_any_port {
+            seat.address = address_to_store(&seat.address)?;
+        }
     }
     let seats = &seats[..];
     check_places(seats)?;
@@ -149,16 +158,20 @@ fn begun(seats: &[InitialMember]) -> Option<Begun> {
 
 /// Returns an address for the first configuration, whose transport is not known yet.
 fn address_to_store(text: &str) -> Result<String, StartError> {
-    match parse_address(text) {
-        Ok(address) => Ok(address),
+    let checked = match parse_member_address(text) {
+        Ok(address) => return Ok(address),
         // TCP would connect to another machine.
-        Err(error @ InvalidAddress::Ambiguous { .. }) => Err(StartError::System {
-            what: "invalid address",
-            error: std::io::Error::new(std::io::ErrorKind::InvalidInput, error),
-        }),
+        Err(error @ (InvalidAddress::Ambiguous { .. } | InvalidAddress::Unspecified(_))) => {
+            Err(error)
+        }
         // A custom transport may understand it. A server over TCP warns about it when it starts.
-        Err(_) => Ok(text.to_string()),
-    }
+        Err(_) => check_not_for_listening(text),
+    };
+    checked.map_err(|error| StartError::System {
+        what: "invalid address",
+        error: std::io::Error::new(std::io::ErrorKind::InvalidInput, error),
+    })?;
+    Ok(text.to_string())
 }
 
 /// Checks that all ids and addresses are distinct: with a shared address, one of the members could never be reached.
@@ -424,6 +437,23 @@ mod tests {
         let said = init(&[member]).unwrap_err().to_string();
         assert_contains(&said, "write [fd00::a:2]:PORT or [fd00::a]:2");
         assert!(!folder.path().join("node-1").exists());
+    }
+
+    #[test]
+    fn only_a_single_member_may_have_port_0_and_none_an_unspecified_host() {
+        let is_created = |addresses: &[&str]| {
+            let folder = tempfile::tempdir().unwrap();
+            let member = |(node, address): (u64, &&str)| InitialMember {
+                node: NodeId(node),
+                data: folder.path().join(node.to_string()),
+                address: address.to_string(),
+            };
+            init(&Vec::from_iter((1..).zip(addresses).map(member))).is_ok()
+        };
+        assert!(is_created(&["127.0.0.1:0"]));
+        assert!(!is_created(&["db1:7101", "127.0.0.1:0"]));
+        assert!(!is_created(&["0.0.0.0:7101"]));
+        assert!(!is_created(&["db1:7101", "[::]:7101"]));
     }
 
     /// Regression: the error said that writing continues, so an operator waited for a node that had stopped.

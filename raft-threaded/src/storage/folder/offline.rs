@@ -16,7 +16,7 @@ use crate::base::clock::since_1970;
 use crate::base::random::random;
 use crate::storage::disk::file::FileDisk;
 use crate::storage::folder::{open, open_to_read, recovery, saved_recordings};
-use crate::types::address::parse_address;
+use crate::types::address::parse_member_address;
 use crate::types::error::{ClientError, StartError};
 use crate::types::membership::{Force, SoloOutcome};
 
@@ -89,7 +89,8 @@ pub fn solo_stopped_at(
     force: Force,
     address: Option<&str>,
 ) -> Result<(SoloOutcome, Option<String>), StoppedError> {
-    let parse = |text| parse_address(text).map_err(|error| ClientError::address(text, error));
+    let parse =
+        |text| parse_member_address(text).map_err(|error| ClientError::address(text, error));
     let address = address.map(parse).transpose()?;
     let previewed = preview(data)?;
     force.check(Admin::check_solo(&previewed.status()))?;

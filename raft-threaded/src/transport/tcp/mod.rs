@@ -48,7 +48,7 @@ use crate::net::frame::{Encoder, small_frame};
 use crate::net::listener::{Listener, accept};
 use crate::net::security::Security;
 use crate::net::socket_options::keep_alive;
-use crate::types::address::{InvalidAddress, parse_address};
+use crate::types::address::{InvalidAddress, parse_member_address};
 
 /// Maximum number of accepted connections. A cluster needs one for each peer.
 const INCOMING_MAX: usize = 256;
@@ -470,7 +470,7 @@ impl PeerTransport for Tcp {
     }
 
     fn parse_address(&self, text: &str) -> Result<String, InvalidAddress> {
-        parse_address(text)
+        parse_member_address(text)
     }
 
     fn inquiry(&self) -> Box<dyn Inquiry> {
