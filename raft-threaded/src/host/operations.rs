@@ -10,7 +10,8 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use raft_core::groups::{GroupsInput, Procedure, ProcedureError, Report};
+use raft_core::collections::set_of;
+use raft_core::groups::{GroupHosts, GroupsError, GroupsInput, Procedure, ProcedureError, Report};
 use raft_core::replica::{ImportOptions, MachineFailure};
 use raft_core::{ClusterId, GroupId, Identity, Member, NodeId, RequestId, Restored, StorageId};
 use tracing::info;
@@ -84,11 +85,20 @@ impl<S: SendMachine> HostHandle<S> {
     }
 
     /// Creates groups with voters on the given hosts, [`CREATED_AT_ONCE`] at a time, and waits for all. It returns at the first error;
-    /// the creations that have begun go on.
+    /// the creations that have begun go on. None begins if a list of hosts is invalid.
     pub(crate) fn create_groups(
         &self,
         groups: impl IntoIterator<Item = (GroupId, Vec<NodeId>)>,
     ) -> Result<(), HostError> {
+        let groups = Vec::from_iter(groups);
+        for (_, hosts) in &groups {
+            if !GroupHosts::of_voters(hosts.iter().copied()).is_valid() {
+                let found = hosts.len();
+                let different = set_of(hosts.iter().copied()).len();
+                return Err(GroupsError::Hosts { found, different }.into());
+            }
+        }
+
         let mut pending = VecDeque::new();
         for (group, hosts) in groups {
             let create = move |request| GroupsInput::Create {

@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 
-use raft_core::GroupId;
-use raft_core::groups::{ProcedureError, Report};
+use raft_core::groups::{GroupHosts, ProcedureError, Report};
+use raft_core::{GroupId, NodeId};
 
 use crate::types::host_error::HostError;
 use crate::types::remote_error::RemoteError;
@@ -36,9 +36,26 @@ pub enum AdminError {
         /// The reason.
         cause: String,
     },
+    /// A group cannot have the hosts that were chosen for it. Nothing was changed.
+    #[error(
+        "group {group} would get the voters {:?} and the learners {:?}: {}",
+        ids(&hosts.voters),
+        ids(&hosts.learners),
+        ProcedureError::InvalidHosts
+    )]
+    Placement {
+        /// The first such group.
+        group: GroupId,
+        /// The chosen hosts.
+        hosts: GroupHosts,
+    },
     /// These groups were not backed up or restored, each for the reason beside it. The others were.
     #[error("{}", describe(.0))]
     Groups(Vec<(GroupId, String)>),
+}
+
+fn ids(hosts: &[NodeId]) -> Vec<u64> {
+    hosts.iter().map(|host| host.0).collect()
 }
 
 fn describe(failed: &[(GroupId, String)]) -> String {

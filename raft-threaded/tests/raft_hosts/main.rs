@@ -14,7 +14,7 @@ use std::process::Command;
 use raft_core::GroupId;
 use serde_json::{Value, json};
 
-use self::fixture::{Hosts, push};
+use self::fixture::{Hosts, ids, push};
 
 /// Returns the command with the options for these hosts, and further arguments.
 fn command(hosts: &Hosts, arguments: &str) -> Command {
@@ -74,6 +74,48 @@ fn a_script_operates_encrypted_hosts_through_json() {
     run(&hosts, "restore saved --map 4=1", 0);
     assert_eq!(run(&hosts, "list 7", 0)["voters"], json!([1, 2, 3]));
     assert_eq!(push(&hosts.client(7), 6), [5, 6]);
+}
+
+/// Regression: the command refused the map only after it had restored each group with one voter.
+#[test]
+fn wrong_hosts_change_nothing() {
+    let hosts = Hosts::start(3, false);
+    hosts.fill(2);
+    run(&hosts, "backup saved", 0);
+    run(&hosts, "remove 0-1 --yes", 0);
+    for (map, code, cause) in [
+        (
+            "2=3",
+            2,
+            "--map 2=3, group 0 would get the voters [1, 3, 3]",
+        ),
+        ("2=9", 1, "--map 2=9, host 9 is not known"),
+    ] {
+        let refused = run(&hosts, &format!("restore saved --map {map}"), code);
+        assert!(
+            refused["error"].as_str().unwrap().contains(cause),
+            "{refused}"
+        );
+    }
+    run(&hosts, "create 0-1 --voters 1,2,9", 1);
+    let placed = [(GroupId(0), ids([1, 2, 3])), (GroupId(1), ids([1, 1]))];
+    hosts.hosts[0].create_all(placed).unwrap_err();
+    assert_eq!(run(&hosts, "list", 0)["groups"], json!([]));
+}
+
+/// Regression: the check said nothing about groups with a single voter.
+#[test]
+fn the_check_warns_of_groups_that_tolerate_no_failure() {
+    let hosts = Hosts::start(3, false);
+    run(&hosts, "create 0 --voters 1,2,3", 0);
+    assert_eq!(run(&hosts, "check --wait 1m", 0)["warnings"], json!([]));
+    run(&hosts, "create 1 --voters 1,2", 0);
+    run(&hosts, "create 2 --voters 3", 0);
+    let warning = run(&hosts, "check --wait 1m", 0)["warnings"][0].to_string();
+    assert!(
+        warning.contains("2 of 3 groups") && warning.contains("group 1"),
+        "{warning}"
+    );
 }
 
 #[test]

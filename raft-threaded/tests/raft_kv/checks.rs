@@ -24,6 +24,7 @@ fn a_cluster_is_healthy_only_with_all_its_voters() {
     let nodes: Vec<String> = cluster.nodes.iter().map(|node| node.to()).collect();
     let voters = &nodes[..joiner];
     eventually("a healthy cluster", || check(voters).success.then_some(()));
+    assert!(!check(voters).err.contains("tolerates no failure"));
     expect_problem(&check(&nodes[..2]), "voter 3 answers at none");
     expect_problem(&check(&nodes), "is in no cluster");
     expect_problem(&check(&nodes), "it is no member yet");
@@ -113,7 +114,10 @@ CertificateExpires | warns | another 30 days | {"certificates": {"authority_expi
 /// Regression: a node that would not start again passed, and most conditions with an alert were not mentioned.
 #[test]
 fn each_condition_with_an_alert_fails_the_check_or_is_a_warning() {
-    assert_eq!(check_with(":0", &json!({"refused_clients": 0})).err, "");
+    assert_eq!(
+        check_with(":0", &json!({"refused_clients": 0})).err,
+        "raft-kv: warning: the cluster has 2 voters, and tolerates no failure; that takes three\n"
+    );
     // These have tests of their own.
     let mut known = vec!["NodeDown", "NoFailureTolerated", "FeaturesNotEnabled"];
     // The server gives the verdict on these, which `kv::port::commands::troubles` tests.

@@ -123,3 +123,15 @@ fn an_embedded_client_port_with_a_password_warns_of_the_peer_port() {
     server.serve_clients(port).unwrap();
     assert!(log().contains(&warning), "{}", log());
 }
+
+/// Regression: the first file stayed, so the corrected command failed too.
+#[test]
+fn a_wrong_name_for_one_secret_leaves_none() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = |name| folder.path().join(name).display().to_string();
+    let [secret, password, misplaced] = ["secret", "password", "missing/password"].map(path);
+    crate::support::refused(&["secret", &secret, &misplaced]);
+    done(&["secret", &secret, &password]);
+    crate::support::refused(&["secret", &secret, &password]);
+    assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 2);
+}

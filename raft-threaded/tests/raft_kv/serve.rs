@@ -232,8 +232,15 @@ fn a_node_that_cannot_listen_creates_no_folder() {
     let taken = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let port = taken.local_addr().unwrap().port();
     let one = free_port();
-    for (peer, client) in [(port, free_port()), (free_port(), port), (one, one)] {
+    let two = free_port();
+    for [peer, client, metrics] in [
+        [port, one, two],
+        [one, port, two],
+        [one, two, port],
+        [one, one, two],
+    ] {
         let mut arguments = serve(&data.display().to_string(), peer, client);
+        arguments.push(format!("--metrics-addr=127.0.0.1:{metrics}"));
         arguments.extend(["--join".to_string(), "--id=4".to_string()]);
         let said = refused(&arguments);
         assert!(said.contains("choose another port"), "{said}");

@@ -238,7 +238,8 @@ impl GroupHosts {
     }
 
     /// Returns whether a group can have these hosts: at least one voter, not too many members, and no host twice.
-    pub(in crate::groups) fn is_valid(&self) -> bool {
+    #[must_use]
+    pub fn is_valid(&self) -> bool {
         let count = self.iter().count();
         let is_distinct = set_of(self.iter()).len() == count;
         !self.voters.is_empty() && count <= MEMBERS_MAX && is_distinct

@@ -250,19 +250,30 @@ pub(crate) fn check_cluster(hosts: &Connection) -> Result<Outcome, Failure> {
         }
     }
 
-    let fields = json!({ "problems": problems });
+    let warnings = Vec::from_iter(fragile_groups(&report));
+    let fields = json!({ "problems": problems, "warnings": warnings });
+    let mut lines = Vec::from_iter(warnings.iter().map(|text| format!("warning: {text}")));
     if problems.is_empty() {
         let (hosts, groups) = (report.answered.len(), report.groups.len());
-        let lines = vec![format!(
+        lines.push(format!(
             "all {hosts} hosts answer, and all {groups} groups have a leader"
-        )];
+        ));
         return Ok(Outcome { lines, fields });
     }
-    let outcome = Outcome {
-        lines: problems,
-        fields,
-    };
-    outcome.unless(&["the cluster is not healthy".to_string()])
+    lines.extend(problems);
+    Outcome { lines, fields }.unless(&["the cluster is not healthy".to_string()])
+}
+
+/// Returns a warning if groups have too few voters to tolerate a failure. That may be intended.
+fn fragile_groups(report: &Report) -> Option<String> {
+    let is_fragile = |info: &&GroupInfo| matches!(info.hosts.voters.len(), 1 | 2);
+    let fragile = Vec::from_iter(report.groups.iter().filter(is_fragile));
+    Some(format!(
+        "{} of {} groups have fewer than three voters and tolerate no failure, such as group {}",
+        fragile.len(),
+        report.groups.len(),
+        fragile.first()?.group
+    ))
 }
 
 /// Checks that no group needs a host for its majority.

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use raft_core::NodeId;
-use raft_core::groups::{GroupHosts, Procedure, Report};
+use raft_core::groups::{GroupHosts, Procedure, ProcedureError, Report};
 use raft_threaded::{AdminError, RemoteError};
 
 use crate::args::{Groups, Placement, Renaming};
@@ -214,8 +214,27 @@ pub(crate) fn restore(
         }
         former
     };
-    let report = hosts.remote.restore_all(folder, place, bar("restoring"))?;
+    let restored = hosts.remote.restore_all(folder, place, bar("restoring"));
+    let report = restored.map_err(|error| blame_map(error, map))?;
     Ok(done(&report, |groups| format!("restored {groups}")))
+}
+
+/// Returns the failure of a restore, and names the map if that is the cause.
+fn blame_map(error: AdminError, map: &[Renaming]) -> Failure {
+    let is_cause = if let AdminError::Obstacle(ProcedureError::UnknownHost(host)) = error {
+        map.iter().any(|renaming| renaming.new == host)
+    } else {
+        matches!(error, AdminError::Placement { .. }) && !map.is_empty()
+    };
+    if !is_cause {
+        return error.into();
+    }
+    let pairs = joined(
+        map.iter()
+            .map(|Renaming { old, new }| format!("{old}={new}")),
+    );
+    let message = format!("nothing was restored: with --map {pairs}, {error}");
+    Failure::from(error).saying(message)
 }
 
 /// Fails if a host is named twice.

@@ -119,7 +119,9 @@ impl From<AdminError> for Failure {
                 format!("{} groups have failed; any others are done", failed.len()),
                 Outcome::of_groups(failed.iter().map(|(group, cause)| (group.0, cause))),
             ),
-            AdminError::Obstacle(ProcedureError::InvalidHosts) => return Self::usage(error),
+            AdminError::Obstacle(ProcedureError::InvalidHosts) | AdminError::Placement { .. } => {
+                return Self::usage(error);
+            }
             AdminError::Remote(RemoteError::Unknown { .. } | RemoteError::ReplyLost(_)) => {
                 return Self::new(
                     Code::OutcomeUnknown,

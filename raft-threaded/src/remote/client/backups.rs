@@ -142,7 +142,7 @@ impl RemoteHosts {
     ///
     /// # Errors
     ///
-    /// If a host does not answer; nothing is restored then.
+    /// If a group would get invalid hosts, or a host does not answer; nothing is restored then.
     ///
     /// If a file is missing or damaged, or a group exists; remove it first. A group that was restored from this folder before is
     /// kept with any later writes, and with its hosts once it has several voters. So the call can be repeated.
@@ -155,7 +155,11 @@ impl RemoteHosts {
         let Manifest { id, groups, .. } = Manifest::read(folder)?;
         let mut wanted = BTreeMap::new();
         for (group, former) in groups {
-            wanted.insert(group, hosts(group, former));
+            let hosts = hosts(group, former);
+            if !hosts.is_valid() {
+                return Err(AdminError::Placement { group, hosts });
+            }
+            wanted.insert(group, hosts);
         }
 
         // A silent host may have a group of an earlier attempt, which would get a twin.

@@ -21,15 +21,24 @@ pub(crate) struct Arguments {
 }
 
 pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
-    for file in &arguments.files {
-        create(file).map_err(|error| {
-            let advice = if error.kind() == ErrorKind::AlreadyExists {
-                "; a cluster may be using it, so choose another name"
-            } else {
-                ""
-            };
-            format!("cannot create {}: {error}{advice}", file.display())
-        })?;
+    let files = &arguments.files;
+    for (position, file) in files.iter().enumerate() {
+        let Err(error) = create(file) else {
+            continue;
+        };
+        // The corrected command would refuse the files that this one has created.
+        for created in files[..position]
+            .iter()
+            .filter(|file| !is_standard_output(file))
+        {
+            let _ = std::fs::remove_file(created);
+        }
+        let advice = if error.kind() == ErrorKind::AlreadyExists {
+            "; a cluster may be using it, so choose another name"
+        } else {
+            ""
+        };
+        return Err(format!("cannot create {}: {error}{advice}", file.display()).into());
     }
     Ok(())
 }

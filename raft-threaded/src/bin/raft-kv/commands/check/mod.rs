@@ -17,8 +17,8 @@ use crate::{args, tolerance};
 The exit code is 1 if the cluster does not serve in full now, or if the next restart or failure of a node could be an outage.
 So the nodes have to follow one leader and include all voters, which have to reach each other well enough to elect the next
 one. Each has to have all acknowledged writes, a healthy disk, room for data and clients, an accepted certificate, and usable
-files with passwords and keys. No states may differ, and no membership change may be in progress. One or two voters pass,
-although they tolerate no failure.
+files with passwords and keys. No states may differ, and no membership change may be in progress. One or two voters pass
+with a warning, because they tolerate no failure.
 
 Other conditions that need attention are warnings on standard error, and the exit code is 0.
 
@@ -62,7 +62,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
         warnings.extend(texts);
     }
     warnings.extend(different_versions(&statuses));
-    warnings.extend(warnings::of_cluster(&statuses));
+    warnings.extend(warnings::of_versions(&statuses));
+    warnings.extend(warnings::of_voters(&statuses));
     for warning in warnings {
         eprintln!("raft-kv: warning: {warning}");
     }

@@ -4,6 +4,7 @@
 
 use serde_json::Value;
 
+use crate::args::counted;
 use crate::commands::status::seconds_since_1970;
 
 const DAY_SECONDS: u64 = 86_400;
@@ -98,8 +99,18 @@ pub(super) fn of_node(status: &Value) -> Vec<String> {
     warnings
 }
 
-/// Returns the warning that only the statuses of all nodes justify.
-pub(super) fn of_cluster(statuses: &[Value]) -> Option<String> {
+/// Returns a warning if the voters are too few to tolerate a failure. That may be intended.
+pub(super) fn of_voters(statuses: &[Value]) -> Option<String> {
+    let member = statuses.iter().find(|node| node["standing"] == "member")?;
+    let voters = member["voters"].as_array()?.len();
+    (voters < 3).then(|| {
+        let voters = counted(voters, "voter");
+        format!("the cluster has {voters}, and tolerates no failure; that takes three")
+    })
+}
+
+/// Returns a warning if all nodes know features that are not enabled.
+pub(super) fn of_versions(statuses: &[Value]) -> Option<String> {
     let versions = |field| statuses.iter().map(move |status| status[field].as_u64());
     let known = versions("commands_version").min()??;
     let agreed = versions("agreed_version").max()??;
