@@ -383,7 +383,7 @@ fn an_address_for_listening_is_refused_over_any_transport() {
             let client = server.client();
             for refused in [
                 client.init(one, wrong).map(drop),
-                client.set_address(one, wrong).map(drop),
+                client.set_address(one, wrong, Force::Yes).map(drop),
                 client.replace(two, wrong).map(drop),
             ] {
                 assert!(
