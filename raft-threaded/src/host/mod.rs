@@ -213,7 +213,7 @@ where
     /// stores have reached `replicas_max` meanwhile, a halted replica is left: delete it.
     pub fn restore(&self, group: GroupId, backup: &Path) -> Result<(), HostError> {
         let cluster = ClusterId(random().map_err(|_| ClientError::NoRandomness)?);
-        self.handle.restore(group, cluster, backup)
+        self.handle.restore(group, cluster, 0, backup)
     }
 
     /// Creates a group from the present state of a machine, as [`import`](crate::import) creates a

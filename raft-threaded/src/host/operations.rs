@@ -123,17 +123,18 @@ impl<S: SendMachine> HostHandle<S> {
     }
 
     /// Creates a group from a backup, as a new cluster with the id `cluster` and this host as its only voter. It waits until the
-    /// group is durable.
+    /// group is durable. Writes wait until the group has `awaited_voters`.
     pub(crate) fn restore(
         &self,
         group: GroupId,
         cluster: ClusterId,
+        awaited_voters: u32,
         backup: &Path,
     ) -> Result<(), HostError> {
         let identity = self.reserve(group, cluster)?;
         let backup = backup.to_path_buf();
         self.create_from(identity, MachineFiles::OfReplica, move |folder| {
-            Ok(restore_snapshot(&backup, identity, folder)?)
+            Ok(restore_snapshot(&backup, identity, awaited_voters, folder)?)
         })
     }
 

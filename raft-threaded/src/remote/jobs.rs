@@ -58,6 +58,9 @@ pub(super) enum Job {
         group: GroupId,
         cluster: ClusterId,
         bytes: u64,
+        /// The number of voters that writes wait for. Release 0.1.2 neither sends nor reads it.
+        #[serde(default)]
+        awaited_voters: u32,
     },
 }
 

@@ -49,7 +49,7 @@ pub enum AdminError {
         /// The chosen hosts.
         hosts: GroupHosts,
     },
-    /// These groups were not backed up or restored, each for the reason beside it. The others were.
+    /// These groups were not backed up, restored or changed, each for the reason beside it. The others were.
     #[error("{}", describe(.0))]
     Groups(Vec<(GroupId, String)>),
 }

@@ -37,6 +37,8 @@ pub struct HostStatus {
     pub slow_links: usize,
     /// The number of those with [`HealthIssue::SlowMachine`].
     pub slow_machines: usize,
+    /// The number of those with [`HealthIssue::AwaitsVoters`].
+    pub awaiting_voters: usize,
     /// The number of those with a trouble that [prevents service](HealthIssue::prevents_service).
     pub unavailable: usize,
     /// The links to other hosts.
@@ -176,6 +178,7 @@ impl HostStatus {
                 HealthIssue::Lagging(_) => has_lagging_member = true,
                 HealthIssue::SlowLinks => self.slow_links += 1,
                 HealthIssue::SlowMachine(_) => self.slow_machines += 1,
+                HealthIssue::AwaitsVoters(_) => self.awaiting_voters += 1,
                 HealthIssue::WrongState
                 | HealthIssue::Twin(_)
                 | HealthIssue::MachineHangs
@@ -189,7 +192,6 @@ impl HostStatus {
                 | HealthIssue::ReceivingSnapshot
                 | HealthIssue::LessRoom(_)
                 | HealthIssue::NotVotingYet
-                | HealthIssue::AwaitsVoters(_)
                 | HealthIssue::OtherCluster(_)
                 | HealthIssue::MissingEntry(_)
                 | HealthIssue::Loading

@@ -11,7 +11,8 @@ mod support;
 use std::fs::{self, File};
 use std::process::Command;
 
-use raft_core::GroupId;
+use raft_core::replica::Described;
+use raft_core::{GroupId, Rejection, Span};
 use serde_json::{Value, json};
 
 use self::fixture::{Hosts, ids, push};
@@ -101,6 +102,54 @@ fn wrong_hosts_change_nothing() {
     let placed = [(GroupId(0), ids([1, 2, 3])), (GroupId(1), ids([1, 1]))];
     hosts.hosts[0].create_all(placed).unwrap_err();
     assert_eq!(run(&hosts, "list", 0)["groups"], json!([]));
+}
+
+/// Regression: after a restore had stopped halfway, its groups acknowledged writes with a single
+/// copy, and the check passed.
+#[test]
+fn writes_wait_for_the_voters_of_a_restored_group() {
+    let mut hosts = Hosts::start_with(3, false, |options| {
+        options.node.request_timeout = Span::from_secs(2);
+    });
+    // Host 3 gets the files of these groups.
+    let [allowed, finished] = [2, 5].map(GroupId);
+    run(&hosts, "create 2,5 --voters 1,2,3", 0);
+    run(&hosts, "check --wait 1m", 0);
+    run(&hosts, "backup saved", 0);
+    run(&hosts, "remove 2,5 --yes", 0);
+    run(&hosts, "close 1", 0);
+    run(&hosts, "restore saved", 1);
+    hosts.stop_last();
+    hosts.start_last();
+
+    let write = |group| hosts.hosts[2].client(group).unwrap().propose(Described(1));
+    let waits = Err(Rejection::AwaitsVoters {
+        needed: 2,
+        found: 1,
+    }
+    .into());
+    support::eventually("a refusal", || (write(finished) == waits).then_some(()));
+    let troubles = run(&hosts, "troubles 3", 0).to_string();
+    assert!(troubles.contains("has 2 voters"), "{troubles}");
+    let problems = run(&hosts, "check", 1)["problems"].to_string();
+    assert!(problems.contains("writes to 2 groups wait"), "{problems}");
+
+    // The command can be repeated, and names the groups that it cannot find.
+    run(&hosts, "allow-writes 2", 0);
+    assert_eq!(
+        run(&hosts, "allow-writes 2,9", 1)["unfinished"][0]["group"],
+        9
+    );
+    assert_eq!(push(&hosts.client(allowed.0), 7), [7]);
+    assert_eq!(write(finished), waits);
+
+    run(&hosts, "open 1", 0);
+    run(&hosts, "restore saved", 0);
+    run(&hosts, "check --wait 1m", 0);
+    assert_eq!(push(&hosts.client(finished.0), 8), [8]);
+    // The wait does not return when a group shrinks.
+    run(&hosts, "move 5 --voters 3", 0);
+    assert_eq!(push(&hosts.client(finished.0), 9), [8, 9]);
 }
 
 /// Regression: the check said nothing about groups with a single voter.

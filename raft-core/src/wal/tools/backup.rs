@@ -56,7 +56,7 @@ pub fn restore_backup<D: Disk, E: Disk + Clone>(
         backup,
         to,
         identity,
-        address,
+        (address, 0),
         since_1970,
         options,
         |_, _, _| Ok(()),
@@ -69,6 +69,9 @@ pub fn restore_backup<D: Disk, E: Disk + Clone>(
 /// `rewrite` gets the replicated clock of the backup, its image, and the sink for the new image. Whatever it leaves unread is
 /// copied after its output.
 ///
+/// The commands of clients wait until the new cluster has
+/// [`awaited_voters`](Configuration::awaited_voters). With 0 or 1, they do not wait.
+///
 /// # Errors
 ///
 /// As [`restore_backup`], or the error of `rewrite`.
@@ -76,7 +79,7 @@ pub fn restore_backup_with<D: Disk, E: Disk + Clone>(
     (from, name): (&mut D, &str),
     to: E,
     identity: Identity,
-    address: &str,
+    (address, awaited_voters): (&str, u32),
     since_1970: Duration,
     options: WalOptions,
     mut rewrite: impl FnMut(Span, &mut dyn Source, &mut dyn Sink) -> Result<(), ImageError>,
@@ -89,7 +92,10 @@ pub fn restore_backup_with<D: Disk, E: Disk + Clone>(
     }
     // Also in the snapshot, which may be the next backup.
     let term = term.after_recovery(since_1970);
-    let meta = first_meta(id, term, identity.member, address);
+    let mut meta = first_meta(id, term, identity.member, address);
+    if awaited_voters > 1 {
+        Arc::make_mut(&mut meta.configuration).awaited_voters = awaited_voters;
+    }
     let mut reader = SnapshotReader::new(file, id)?;
     let last = create_store(to, identity, &meta, options, &mut |sink| {
         copy_without_sessions(&mut reader, sink, &mut rewrite)

@@ -183,6 +183,13 @@ pub(crate) enum Command {
         #[arg(long, value_name = "OLD=NEW,...", value_parser = list_of(renaming))]
         map: Vec<List<Renaming>>,
     },
+    /// Let restored groups take writes before a majority of their hosts are voters.
+    ///
+    /// An acknowledged write may then have a single copy, and is lost with that disk.
+    AllowWrites {
+        #[arg(value_parser = groups)]
+        groups: Groups,
+    },
 }
 
 /// The groups in one argument.

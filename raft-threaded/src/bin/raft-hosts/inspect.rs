@@ -12,7 +12,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::connection::{Connection, survey};
-use crate::outcome::{Code, Failure, Outcome, joined, table};
+use crate::outcome::{Code, Failure, Outcome, counted, joined, table};
 
 /// The pause between two attempts at a check.
 const CHECK_PAUSE: Duration = Duration::from_millis(500);
@@ -26,6 +26,9 @@ struct Status {
     leaders: u64,
     troubled: u64,
     unavailable: u64,
+    /// Release 0.1.2 lacks it.
+    #[serde(default)]
+    awaiting_voters: usize,
     links: Vec<Link>,
     cut_off: bool,
     closed: bool,
@@ -52,7 +55,7 @@ impl Status {
         Ok(status)
     }
 
-    /// Returns the conditions of the host itself that need attention.
+    /// Returns the conditions of the host that need an operator.
     fn problems(&self) -> Vec<String> {
         let down = Vec::from_iter(
             self.links
@@ -68,6 +71,12 @@ impl Status {
             problems.push(format!("does not reach {}", joined(down)));
         }
         problems.extend(self.disk_limit.clone());
+        if self.awaiting_voters > 0 {
+            problems.push(format!(
+                "writes to {} wait for voters: repeat `raft-hosts restore`, or see `allow-writes`",
+                counted(self.awaiting_voters)
+            ));
+        }
         problems
     }
 }

@@ -57,5 +57,6 @@ fn run(hosts: &Connection, command: Command) -> Result<Outcome, Failure> {
         Command::Backup { folder, stale } if stale => operate::backup_stale(hosts, &folder),
         Command::Backup { folder, .. } => operate::backup(hosts, &folder),
         Command::Restore { folder, map } => operate::restore(hosts, &folder, &map.concat()),
+        Command::AllowWrites { groups } => operate::allow_writes(hosts, groups),
     }
 }

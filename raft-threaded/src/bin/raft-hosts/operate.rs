@@ -13,7 +13,7 @@ use raft_threaded::{AdminError, RemoteError};
 use crate::args::{Groups, Placement, Renaming};
 use crate::connection::{Connection, survey};
 use crate::inspect::check_stop;
-use crate::outcome::{Failure, Outcome, joined};
+use crate::outcome::{Failure, Outcome, counted, joined};
 use crate::progress::bar;
 
 pub(crate) fn create(
@@ -219,6 +219,13 @@ pub(crate) fn restore(
     Ok(done(&report, |groups| format!("restored {groups}")))
 }
 
+pub(crate) fn allow_writes(hosts: &Connection, groups: Groups) -> Result<Outcome, Failure> {
+    let report = hosts.remote.allow_writes(groups.0)?;
+    Ok(done(&report, |groups| {
+        format!("writes to {groups} no longer wait for voters")
+    }))
+}
+
 /// Returns the failure of a restore, and names the map if that is the cause.
 fn blame_map(error: AdminError, map: &[Renaming]) -> Failure {
     let is_cause = if let AdminError::Obstacle(ProcedureError::UnknownHost(host)) = error {
@@ -251,11 +258,4 @@ fn check_distinct(hosts: impl IntoIterator<Item = NodeId>) -> Result<(), Failure
 /// Returns the outcome of a complete procedure. `summary` gets the number of its groups in words.
 fn done(report: &Report, summary: impl FnOnce(String) -> String) -> Outcome {
     Outcome::of_report(report, Some(summary(counted(report.total))))
-}
-
-fn counted(groups: usize) -> String {
-    match groups {
-        1 => "1 group".to_string(),
-        _ => format!("{groups} groups"),
-    }
 }

@@ -167,6 +167,14 @@ pub(crate) fn joined(items: impl IntoIterator<Item = impl Display>) -> String {
     }
 }
 
+/// Returns a number of groups in words.
+pub(crate) fn counted(groups: usize) -> String {
+    match groups {
+        1 => "1 group".to_string(),
+        _ => format!("{groups} groups"),
+    }
+}
+
 /// Prints the result of a command, and returns its exit code.
 pub(crate) fn finish(result: Result<Outcome, Failure>, as_json: bool) -> ExitCode {
     let (mut outcome, error) = match result {

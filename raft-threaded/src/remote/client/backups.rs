@@ -3,7 +3,7 @@
 //! The folder has the list `groups.json`, and a file `<group>.backup` for each group in it. Until a
 //! call has saved all groups of all hosts, the list is named `groups.partial.json`.
 //!
-//! This code runs on the caller's thread, including `progress`. Only `save_group` and `restore` run on the threads of `in_parallel`. A
+//! This code runs on the caller's thread, including `progress`. Only the work for single groups runs on the threads of `in_parallel`. A
 //! silent host is one that has not answered when the groups were listed. Each group is a cluster with an id of its own, and a twin
 //! is a second cluster with the same group id.
 //!
@@ -19,7 +19,7 @@ use std::thread;
 
 use raft_core::collections::{IdMap, set_of, sort, sort_by_key};
 use raft_core::groups::{GroupHosts, GroupInfo, Procedure, ProcedureError, Report};
-use raft_core::{ClusterId, GroupId, NodeId};
+use raft_core::{ClusterId, GroupId, MemberChange, MembershipChange, NodeId};
 use serde::{Deserialize, Serialize};
 use tracing::warn;
 
@@ -140,6 +140,9 @@ impl RemoteHosts {
     /// those that it is to have. Each group is a new cluster, as after [`Host::restore`](crate::Host::restore). `progress` counts
     /// the groups twice: while their files are copied, and while they get their other hosts.
     ///
+    /// Writes to a group wait until a majority of its new hosts are voters, also after an error or a
+    /// restart, or until [`RemoteHosts::allow_writes`].
+    ///
     /// # Errors
     ///
     /// If a group would get invalid hosts, or a host does not answer; nothing is restored then.
@@ -216,6 +219,30 @@ impl RemoteHosts {
             failed.push((*group, obstacle.to_string()));
         }
         sort(&mut failed);
+        Err(AdminError::Groups(failed))
+    }
+
+    /// Ends the wait of writes in restored groups that lack a majority of their wanted voters. An
+    /// acknowledged write may then have a single copy.
+    ///
+    /// # Errors
+    ///
+    /// If a group does not exist, or has no leader. The other groups take writes.
+    pub fn allow_writes(
+        &self,
+        groups: impl IntoIterator<Item = GroupId>,
+    ) -> Result<Report, AdminError> {
+        let listed = self.admin().list()?;
+        let allow = |group| {
+            let info = info_of(&listed, group).ok_or("no host that answers has the group")?;
+            let change = MembershipChange::new([MemberChange::AwaitVoters { voters: 0 }]);
+            let changed = self.admin_of(info).change_membership(change);
+            changed.map(drop).map_err(|error| error.to_string())
+        };
+        let Results { report, failed } = in_parallel(groups.into_iter(), allow, |_| {});
+        if failed.is_empty() {
+            return Ok(report);
+        }
         Err(AdminError::Groups(failed))
     }
 
@@ -403,6 +430,7 @@ impl RemoteHosts {
             group,
             cluster,
             bytes,
+            awaited_voters: u32::try_from(voters.len() / 2 + 1).unwrap_or(u32::MAX),
         };
         let upload = Upload { file: &file, bytes };
         match self.jobs().upload(host, &job, upload) {

@@ -220,7 +220,8 @@ impl<S: SendMachine> Worker<S> {
                 group,
                 cluster,
                 bytes,
-            } => self.restore(group, cluster, bytes),
+                awaited_voters,
+            } => self.restore(group, cluster, awaited_voters, bytes),
         };
         lock(&self.shared).result = Some(result);
     }
@@ -279,7 +280,13 @@ impl<S: SendMachine> Worker<S> {
     }
 
     /// Stores an upload of so many bytes in a temporary file, and restores a group from it as this cluster.
-    fn restore(&self, group: GroupId, cluster: ClusterId, bytes: u64) -> Result<Outcome, JobError> {
+    fn restore(
+        &self,
+        group: GroupId,
+        cluster: ClusterId,
+        awaited_voters: u32,
+        bytes: u64,
+    ) -> Result<Outcome, JobError> {
         if cluster == ClusterId::NONE {
             return Err(other("expected a cluster id above 0"));
         }
@@ -296,7 +303,10 @@ impl<S: SendMachine> Worker<S> {
             file.append(&part).map_err(cannot_store)?;
             stored += part.len() as u64;
         }
-        done(self.host.restore(group, cluster, file.path()))
+        done(
+            self.host
+                .restore(group, cluster, awaited_voters, file.path()),
+        )
     }
 }
 

@@ -222,7 +222,7 @@ pub fn restore_backup_with(
         from,
         new.clone(),
         identity,
-        &address,
+        (&address, 0),
         since_1970(),
         WalOptions::default(),
         rewrite,
@@ -237,17 +237,19 @@ pub fn restore_backup_with(
 pub(crate) fn restore_snapshot(
     backup: &Path,
     identity: Identity,
+    awaited_voters: u32,
     folder: FileDisk,
 ) -> Result<Restored, BackupError> {
     let (mut disk, name) = opened(backup)?;
     let options = small_log();
-    let restored = wal::restore_backup(
+    let restored = wal::restore_backup_with(
         (&mut disk, &name),
         folder.clone(),
         identity,
-        "",
+        ("", awaited_voters),
         since_1970(),
         options,
+        |_, _, _| Ok(()),
     );
     restored.map_err(|error| not_restored(folder.path(), error))?;
     Ok(into_group_store(folder)?)
@@ -318,7 +320,7 @@ pub fn read_backup(
         from,
         MemoryDisk::new(),
         identity,
-        "",
+        ("", 0),
         since_1970(),
         small_log(),
         drop_image,
