@@ -178,6 +178,7 @@ pub mod hosts {}
 /// [`holds_data`]: raft_core::replica::StateMachine::holds_data
 /// [`Host::import`]: crate::Host::import
 /// [`import`]: crate::import
+/// [`mark_unfinished`]: crate::mark_unfinished
 /// [tokens]: crate::guide::embedding#tokens-after-a-recovery
 #[doc = ""]
 #[doc = include_str!("../../docs/importing.md")]

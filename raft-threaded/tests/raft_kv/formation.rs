@@ -116,7 +116,7 @@ fn a_failed_restore_keeps_empty_nodes_out_until_one_succeeds() {
 
     // The folder of a node gets no mark.
     refused(&["restore", &data, &place, &damaged]);
-    refused(&["restore", &data, "1=db1", &backup]);
+    assert_eq!(run(&["restore", &data, "1=db1", &backup]).code, Some(2));
     assert!(!node.data.join("salvaging").exists());
 
     for (place, file) in [
@@ -127,7 +127,7 @@ fn a_failed_restore_keeps_empty_nodes_out_until_one_succeeds() {
         ("db1:7101", &backup),
     ] {
         fs::remove_dir_all(&node.data).unwrap();
-        refused(&["restore", &data, place, file]);
+        assert!(!run(&["restore", &data, place, file]).success);
         for flags in [&["--form-cluster", &list][..], &["--join"], &[]] {
             let said = refusal_to_serve(&node.data, flags);
             assert!(said.contains("delete the subfolder salvaging"), "{said}");

@@ -371,26 +371,28 @@ fn a_detached_node_does_not_return_with_an_empty_disk() {
 /// Regression: a leader committed its listed address, 0.0.0.0, at which no peer could reach it.
 #[test]
 fn an_address_for_listening_is_refused_over_any_transport() {
+    const WRONG: [&str; 3] = ["0.0.0.0:7101", "[::]:7101", "127.0.0.1:0"];
     let [one, two, _] = THREE;
     for switch in [None, Some(Switch::default())] {
         let mut nodes = Nodes::new(switch);
+        let address = nodes.address(one);
         let server = nodes.start_without_list(one);
-        for wrong in ["0.0.0.0:7101", "[::]:7101", "127.0.0.1:0"] {
+        let client = server.client();
+        for wrong in WRONG {
             for [own, other] in [[wrong, "127.0.0.1:1"], ["127.0.0.1:1", wrong]] {
                 let refused = server.set_peers(PeerList::new([(one, own), (two, other)]));
                 assert!(matches!(refused, Err(PeersError::Address { .. })));
             }
-            let client = server.client();
-            for refused in [
-                client.init(one, wrong).map(drop),
-                client.set_address(one, wrong, Force::Yes).map(drop),
-                client.replace(two, wrong).map(drop),
-            ] {
-                assert!(
-                    matches!(refused, Err(ClientError::Address { .. })),
-                    "{refused:?}"
-                );
-            }
+            let refused = client.init(one, wrong);
+            assert!(matches!(refused, Err(ClientError::Address { .. })));
+        }
+
+        client.init(one, address).unwrap();
+        for wrong in WRONG {
+            let refused = client.set_address(one, wrong, Force::Yes);
+            assert!(matches!(refused, Err(ClientError::Address { .. })));
+            let refused = client.replace(two, wrong);
+            assert!(matches!(refused, Err(ClientError::Address { .. })));
         }
     }
 }
