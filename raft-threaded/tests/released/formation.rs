@@ -67,6 +67,7 @@ fn wait_until_told_of_detachment(server: &Server<Numbers>) {
 }
 
 pub(super) fn write(folder: &Path) {
+    fs::create_dir_all(folder).unwrap();
     let site = Site::new(folder);
     let members = MEMBERS.map(|node| site.start(node));
     let detached = site.start(DETACHED);
