@@ -11,10 +11,11 @@ mod support;
 use std::fs::{self, File};
 use std::process::Command;
 
-use raft_core::GroupId;
+use raft_core::replica::Described;
+use raft_core::{GroupId, Rejection, Span};
 use serde_json::{Value, json};
 
-use self::fixture::{Hosts, push};
+use self::fixture::{Hosts, ids, push};
 
 /// Returns the command with the options for these hosts, and further arguments.
 fn command(hosts: &Hosts, arguments: &str) -> Command {
@@ -74,6 +75,96 @@ fn a_script_operates_encrypted_hosts_through_json() {
     run(&hosts, "restore saved --map 4=1", 0);
     assert_eq!(run(&hosts, "list 7", 0)["voters"], json!([1, 2, 3]));
     assert_eq!(push(&hosts.client(7), 6), [5, 6]);
+}
+
+/// Regression: the command refused the map only after it had restored each group with one voter.
+#[test]
+fn wrong_hosts_change_nothing() {
+    let hosts = Hosts::start(3, false);
+    hosts.fill(2);
+    run(&hosts, "backup saved", 0);
+    run(&hosts, "remove 0-1 --yes", 0);
+    for (map, code, cause) in [
+        (
+            "2=3",
+            2,
+            "--map 2=3, group 0 would get the voters [1, 3, 3]",
+        ),
+        ("2=9", 1, "--map 2=9, host 9 is not known"),
+    ] {
+        let refused = run(&hosts, &format!("restore saved --map {map}"), code);
+        assert!(
+            refused["error"].as_str().unwrap().contains(cause),
+            "{refused}"
+        );
+    }
+    run(&hosts, "create 0-1 --voters 1,2,9", 1);
+    let placed = [(GroupId(0), ids([1, 2, 3])), (GroupId(1), ids([1, 1]))];
+    hosts.hosts[0].create_all(placed).unwrap_err();
+    assert_eq!(run(&hosts, "list", 0)["groups"], json!([]));
+}
+
+/// Regression: after a restore had stopped halfway, its groups acknowledged writes with a single
+/// copy, and the check passed.
+#[test]
+fn writes_wait_for_the_voters_of_a_restored_group() {
+    let mut hosts = Hosts::start_with(3, false, |options| {
+        options.node.request_timeout = Span::from_secs(2);
+    });
+    // Host 3 gets the files of these groups.
+    let [allowed, finished] = [2, 5].map(GroupId);
+    run(&hosts, "create 2,5 --voters 1,2,3", 0);
+    run(&hosts, "check --wait 1m", 0);
+    run(&hosts, "backup saved", 0);
+    run(&hosts, "remove 2,5 --yes", 0);
+    run(&hosts, "close 1", 0);
+    run(&hosts, "restore saved", 1);
+    hosts.stop_last();
+    hosts.start_last();
+
+    let write = |group| hosts.hosts[2].client(group).unwrap().propose(Described(1));
+    let waits = Err(Rejection::AwaitsVoters {
+        needed: 2,
+        found: 1,
+    }
+    .into());
+    support::eventually("a refusal", || (write(finished) == waits).then_some(()));
+    let troubles = run(&hosts, "troubles 3", 0).to_string();
+    assert!(troubles.contains("has 2 voters"), "{troubles}");
+    let problems = run(&hosts, "check", 1)["problems"].to_string();
+    assert!(problems.contains("writes to 2 groups wait"), "{problems}");
+
+    // The command can be repeated, and names the groups that it cannot find.
+    run(&hosts, "allow-writes 2", 0);
+    assert_eq!(
+        run(&hosts, "allow-writes 2,9", 1)["unfinished"][0]["group"],
+        9
+    );
+    assert_eq!(push(&hosts.client(allowed.0), 7), [7]);
+    assert_eq!(write(finished), waits);
+
+    run(&hosts, "open 1", 0);
+    run(&hosts, "restore saved", 0);
+    run(&hosts, "check --wait 1m", 0);
+    assert_eq!(push(&hosts.client(finished.0), 8), [8]);
+    // The wait does not return when a group shrinks.
+    run(&hosts, "move 5 --voters 3", 0);
+    assert_eq!(push(&hosts.client(finished.0), 9), [8, 9]);
+}
+
+/// Regression: the check said nothing about groups with a single voter.
+#[test]
+fn the_check_warns_of_groups_that_tolerate_no_failure() {
+    let hosts = Hosts::start(3, false);
+    run(&hosts, "create 0 --voters 1,2,3", 0);
+    assert_eq!(run(&hosts, "check --wait 1m", 0)["warnings"], json!([]));
+    run(&hosts, "create 1 --voters 1,2", 0);
+    run(&hosts, "create 2 --voters 3", 0);
+    let warning = run(&hosts, "check --wait 1m", 0)["warnings"][0].to_string();
+    assert!(
+        warning.contains("2 of 3 groups") && warning.contains("group 1"),
+        "{warning}"
+    );
 }
 
 #[test]

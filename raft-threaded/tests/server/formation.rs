@@ -451,6 +451,35 @@ fn a_detached_node_does_not_return_with_an_empty_disk() {
     assert_eq!(refused, Err(no_member.into()));
 }
 
+/// Regression: a leader committed its listed address, 0.0.0.0, at which no peer could reach it.
+#[test]
+fn an_address_for_listening_is_refused_over_any_transport() {
+    const WRONG: [&str; 3] = ["0.0.0.0:7101", "[::]:7101", "127.0.0.1:0"];
+    let [one, two, _] = THREE;
+    for switch in [None, Some(Switch::default())] {
+        let mut nodes = Nodes::new(switch);
+        let address = nodes.address(one);
+        let server = nodes.start_without_list(one);
+        let client = server.client();
+        for wrong in WRONG {
+            for [own, other] in [[wrong, "127.0.0.1:1"], ["127.0.0.1:1", wrong]] {
+                let refused = server.set_peers(PeerList::new([(one, own), (two, other)]));
+                assert!(matches!(refused, Err(PeersError::Address { .. })));
+            }
+            let refused = client.init(one, wrong);
+            assert!(matches!(refused, Err(ClientError::Address { .. })));
+        }
+
+        client.init(one, address).unwrap();
+        for wrong in WRONG {
+            let refused = client.set_address(one, wrong, Force::Yes);
+            assert!(matches!(refused, Err(ClientError::Address { .. })));
+            let refused = client.replace(two, wrong);
+            assert!(matches!(refused, Err(ClientError::Address { .. })));
+        }
+    }
+}
+
 #[test]
 fn a_wrong_list_or_folder_is_refused() {
     let [one, two, _] = THREE;

@@ -12,7 +12,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::connection::{Connection, survey};
-use crate::outcome::{Code, Failure, Outcome, joined, table};
+use crate::outcome::{Code, Failure, Outcome, counted, joined, table};
 
 /// The pause between two attempts at a check.
 const CHECK_PAUSE: Duration = Duration::from_millis(500);
@@ -26,6 +26,9 @@ struct Status {
     leaders: u64,
     troubled: u64,
     unavailable: u64,
+    /// Release 0.1.2 lacks it.
+    #[serde(default)]
+    awaiting_voters: usize,
     links: Vec<Link>,
     cut_off: bool,
     closed: bool,
@@ -52,7 +55,7 @@ impl Status {
         Ok(status)
     }
 
-    /// Returns the conditions of the host itself that need attention.
+    /// Returns the conditions of the host that need an operator.
     fn problems(&self) -> Vec<String> {
         let down = Vec::from_iter(
             self.links
@@ -68,6 +71,12 @@ impl Status {
             problems.push(format!("does not reach {}", joined(down)));
         }
         problems.extend(self.disk_limit.clone());
+        if self.awaiting_voters > 0 {
+            problems.push(format!(
+                "writes to {} wait for voters: repeat `raft-hosts restore`, or see `allow-writes`",
+                counted(self.awaiting_voters)
+            ));
+        }
         problems
     }
 }
@@ -250,19 +259,30 @@ pub(crate) fn check_cluster(hosts: &Connection) -> Result<Outcome, Failure> {
         }
     }
 
-    let fields = json!({ "problems": problems });
+    let warnings = Vec::from_iter(fragile_groups(&report));
+    let fields = json!({ "problems": problems, "warnings": warnings });
+    let mut lines = Vec::from_iter(warnings.iter().map(|text| format!("warning: {text}")));
     if problems.is_empty() {
         let (hosts, groups) = (report.answered.len(), report.groups.len());
-        let lines = vec![format!(
+        lines.push(format!(
             "all {hosts} hosts answer, and all {groups} groups have a leader"
-        )];
+        ));
         return Ok(Outcome { lines, fields });
     }
-    let outcome = Outcome {
-        lines: problems,
-        fields,
-    };
-    outcome.unless(&["the cluster is not healthy".to_string()])
+    lines.extend(problems);
+    Outcome { lines, fields }.unless(&["the cluster is not healthy".to_string()])
+}
+
+/// Returns a warning if groups have too few voters to tolerate a failure. That may be intended.
+fn fragile_groups(report: &Report) -> Option<String> {
+    let is_fragile = |info: &&GroupInfo| matches!(info.hosts.voters.len(), 1 | 2);
+    let fragile = Vec::from_iter(report.groups.iter().filter(is_fragile));
+    Some(format!(
+        "{} of {} groups have fewer than three voters and tolerate no failure, such as group {}",
+        fragile.len(),
+        report.groups.len(),
+        fragile.first()?.group
+    ))
 }
 
 /// Checks that no group needs a host for its majority.

@@ -7,13 +7,13 @@ use std::path::Path;
 use std::time::Duration;
 
 use raft_core::NodeId;
-use raft_core::groups::{GroupHosts, Procedure, Report};
+use raft_core::groups::{GroupHosts, Procedure, ProcedureError, Report};
 use raft_threaded::{AdminError, RemoteError};
 
 use crate::args::{Groups, Placement, Renaming};
 use crate::connection::{Connection, survey};
 use crate::inspect::check_stop;
-use crate::outcome::{Failure, Outcome, joined};
+use crate::outcome::{Failure, Outcome, counted, joined};
 use crate::progress::bar;
 
 pub(crate) fn create(
@@ -214,8 +214,34 @@ pub(crate) fn restore(
         }
         former
     };
-    let report = hosts.remote.restore_all(folder, place, bar("restoring"))?;
+    let restored = hosts.remote.restore_all(folder, place, bar("restoring"));
+    let report = restored.map_err(|error| blame_map(error, map))?;
     Ok(done(&report, |groups| format!("restored {groups}")))
+}
+
+pub(crate) fn allow_writes(hosts: &Connection, groups: Groups) -> Result<Outcome, Failure> {
+    let report = hosts.remote.allow_writes(groups.0)?;
+    Ok(done(&report, |groups| {
+        format!("writes to {groups} no longer wait for voters")
+    }))
+}
+
+/// Returns the failure of a restore, and names the map if that is the cause.
+fn blame_map(error: AdminError, map: &[Renaming]) -> Failure {
+    let is_cause = if let AdminError::Obstacle(ProcedureError::UnknownHost(host)) = error {
+        map.iter().any(|renaming| renaming.new == host)
+    } else {
+        matches!(error, AdminError::Placement { .. }) && !map.is_empty()
+    };
+    if !is_cause {
+        return error.into();
+    }
+    let pairs = joined(
+        map.iter()
+            .map(|Renaming { old, new }| format!("{old}={new}")),
+    );
+    let message = format!("nothing was restored: with --map {pairs}, {error}");
+    Failure::from(error).saying(message)
 }
 
 /// Fails if a host is named twice.
@@ -232,11 +258,4 @@ fn check_distinct(hosts: impl IntoIterator<Item = NodeId>) -> Result<(), Failure
 /// Returns the outcome of a complete procedure. `summary` gets the number of its groups in words.
 fn done(report: &Report, summary: impl FnOnce(String) -> String) -> Outcome {
     Outcome::of_report(report, Some(summary(counted(report.total))))
-}
-
-fn counted(groups: usize) -> String {
-    match groups {
-        1 => "1 group".to_string(),
-        _ => format!("{groups} groups"),
-    }
 }

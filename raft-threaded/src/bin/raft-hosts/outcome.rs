@@ -119,7 +119,9 @@ impl From<AdminError> for Failure {
                 format!("{} groups have failed; any others are done", failed.len()),
                 Outcome::of_groups(failed.iter().map(|(group, cause)| (group.0, cause))),
             ),
-            AdminError::Obstacle(ProcedureError::InvalidHosts) => return Self::usage(error),
+            AdminError::Obstacle(ProcedureError::InvalidHosts) | AdminError::Placement { .. } => {
+                return Self::usage(error);
+            }
             AdminError::Remote(RemoteError::Unknown { .. } | RemoteError::ReplyLost(_)) => {
                 return Self::new(
                     Code::OutcomeUnknown,
@@ -162,6 +164,14 @@ pub(crate) fn joined(items: impl IntoIterator<Item = impl Display>) -> String {
         "-".to_string()
     } else {
         texts.join(",")
+    }
+}
+
+/// Returns a number of groups in words.
+pub(crate) fn counted(groups: usize) -> String {
+    match groups {
+        1 => "1 group".to_string(),
+        _ => format!("{groups} groups"),
     }
 }
 

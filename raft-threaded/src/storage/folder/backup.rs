@@ -24,11 +24,11 @@ use crate::storage::export::export_id;
 use crate::storage::folder::recovery;
 use crate::storage::folder::target::Target;
 use crate::storage::identity::{identity_in, new_member};
-use crate::types::address::parse_address;
+use crate::types::address::parse_member_address;
 use crate::types::error::{ClientError, StartError};
 use crate::types::remote_error::RemoteError;
 
-/// Reasons why a backup was not written or not restored. Nothing is left of it.
+/// Reasons why a backup was not written or not restored.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum BackupError {
@@ -186,8 +186,9 @@ pub(super) fn small_log() -> WalOptions {
 ///
 /// # Errors
 ///
-/// If the backup is damaged, the address is invalid, or the folder cannot be created or is not empty; it is then left as
-/// it was.
+/// If the folder cannot be created or is not empty; it is then left as it was. Also if the backup is
+/// missing or damaged, the address is invalid, or the disk is full. The folder then keeps a
+/// [mark](crate::mark_unfinished), as after a crash, and the call can be repeated.
 pub fn restore_backup(
     backup: &Path,
     node: (NodeId, &str),
@@ -208,19 +209,20 @@ pub fn restore_backup_with(
     data: &Path,
     rewrite: impl FnMut(Span, &mut dyn Source, &mut dyn Sink) -> Result<(), ImageError>,
 ) -> Result<(ClusterId, EntryId), BackupError> {
-    let address = parse_address(address).map_err(|error| ClientError::address(address, error))?;
-    // A claim deletes what an interrupted attempt has left, so a wrong path has to fail first.
+    let mut target = Target::claim(data)?;
+    let address =
+        parse_member_address(address).map_err(|error| ClientError::address(address, error))?;
+    // The files of an interrupted attempt may be the only copy, so a wrong path has to fail first.
     let (mut disk, name) = streamed(backup)?;
     let cluster = ClusterId(random().map_err(StartError::from)?);
     let identity = identity_in(cluster, new_member(node)?);
-    let target = Target::claim(data)?;
-    let new = FileDisk::open(&target.begun)?;
+    let new = target.begin_store()?;
     let from = (&mut disk, name.as_str());
     let last = wal::restore_backup_with(
         from,
         new.clone(),
         identity,
-        &address,
+        (&address, 0),
         since_1970(),
         WalOptions::default(),
         rewrite,
@@ -235,17 +237,19 @@ pub fn restore_backup_with(
 pub(crate) fn restore_snapshot(
     backup: &Path,
     identity: Identity,
+    awaited_voters: u32,
     folder: FileDisk,
 ) -> Result<Restored, BackupError> {
     let (mut disk, name) = opened(backup)?;
     let options = small_log();
-    let restored = wal::restore_backup(
+    let restored = wal::restore_backup_with(
         (&mut disk, &name),
         folder.clone(),
         identity,
-        "",
+        ("", awaited_voters),
         since_1970(),
         options,
+        |_, _, _| Ok(()),
     );
     restored.map_err(|error| not_restored(folder.path(), error))?;
     Ok(into_group_store(folder)?)
@@ -316,7 +320,7 @@ pub fn read_backup(
         from,
         MemoryDisk::new(),
         identity,
-        "",
+        ("", 0),
         since_1970(),
         small_log(),
         drop_image,

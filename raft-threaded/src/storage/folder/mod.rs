@@ -13,7 +13,7 @@ pub(crate) mod recordings;
 pub(crate) mod salvage;
 pub(crate) mod saved_recordings;
 pub(crate) mod snapshot_folders;
-mod target;
+pub(crate) mod target;
 
 use std::path::{Path, PathBuf};
 
@@ -23,10 +23,13 @@ use raft_core::{ClusterId, Configuration, Identity, Member, NodeId};
 use crate::base::disk_limit::DiskLimit;
 use crate::base::random::random;
 use crate::storage::disk::file::FileDisk;
+use crate::storage::disk::new_file::folder_of;
 use crate::storage::disk::private;
 use crate::storage::folder::target::{has_interrupted_import, has_interrupted_salvage};
 use crate::storage::identity::{identity_in, new_member};
-use crate::types::address::{InvalidAddress, is_one_place, parse_address};
+use crate::types::address::{
+    InvalidAddress, check_not_for_listening, is_one_place, parse_member_address,
+};
 use crate::types::error::{IMPORTING, SALVAGING, SALVAGING_MOVES, StartError};
 
 /// An initial member of a new cluster: its id, its data folder and its address.
@@ -46,13 +49,20 @@ pub struct InitialMember {
 ///
 /// # Errors
 ///
-/// If two nodes have the same id, or the same address in any spelling, if an IPv6 address is
-/// ambiguous, or if a folder is not empty: no folder was created. If creating a folder fails,
-/// repeat the same call: it continues with the folders that were already created.
+/// If two nodes have the same id, or the same address in any spelling, if an address is ambiguous
+/// or only for listening, or if a folder is not empty: no folder was created. If creating a folder
+/// fails, repeat the same call: it continues with the folders that were already created.
 pub fn init(members: &[InitialMember]) -> Result<ClusterId, StartError> {
     let mut seats = members.to_vec();
     for seat in &mut seats {
-        seat.address = address_to_store(&seat.address)?;
+        // Nobody connects to an only member, so it may use any free port until it gets peers.
+        let has_any_port = matches!(
+            check_not_for_listening(&seat.address),
+            Err(InvalidAddress::Port(_))
+        );
+        if members.len() > 1 || !has_any_port {
+            seat.address = address_to_store(&seat.address)?;
+        }
     }
     let seats = &seats[..];
     check_places(seats)?;
@@ -148,16 +158,20 @@ fn begun(seats: &[InitialMember]) -> Option<Begun> {
 
 /// Returns an address for the first configuration, whose transport is not known yet.
 fn address_to_store(text: &str) -> Result<String, StartError> {
-    match parse_address(text) {
-        Ok(address) => Ok(address),
+    let checked = match parse_member_address(text) {
+        Ok(address) => return Ok(address),
         // TCP would connect to another machine.
-        Err(error @ InvalidAddress::Ambiguous { .. }) => Err(StartError::System {
-            what: "invalid address",
-            error: std::io::Error::new(std::io::ErrorKind::InvalidInput, error),
-        }),
+        Err(error @ (InvalidAddress::Ambiguous { .. } | InvalidAddress::Unspecified(_))) => {
+            Err(error)
+        }
         // A custom transport may understand it. A server over TCP warns about it when it starts.
-        Err(_) => Ok(text.to_string()),
-    }
+        Err(_) => check_not_for_listening(text),
+    };
+    checked.map_err(|error| StartError::System {
+        what: "invalid address",
+        error: std::io::Error::new(std::io::ErrorKind::InvalidInput, error),
+    })?;
+    Ok(text.to_string())
 }
 
 /// Checks that all ids and addresses are distinct: with a shared address, one of the members could never be reached.
@@ -183,7 +197,7 @@ fn check_places(seats: &[InitialMember]) -> Result<(), StartError> {
 ///
 /// # Errors
 ///
-/// If the folder cannot be created or is not empty.
+/// If the folder cannot be created or is not empty, or is [marked](crate::mark_unfinished).
 pub fn init_joiner(node: NodeId, data: &Path) -> Result<Identity, StartError> {
     let identity = identity_in(ClusterId::NONE, new_member(node)?);
     create(data, identity, &Configuration::default())?;
@@ -194,23 +208,27 @@ pub fn init_joiner(node: NodeId, data: &Path) -> Result<Identity, StartError> {
 /// identity in it. A program that gives its server a [list of peers](crate::Server::set_peers) calls
 /// this before each start.
 ///
+/// It never creates the parent of `data`. Create that once, inside the volume: a volume that is not
+/// mounted is then an error, and does not look like a first start or a lost disk.
+///
 /// # Errors
 ///
-/// If the folder belongs to another node, is in use, or has other files than those of a node.
-/// Also if it holds an unfinished import, restore or salvage, because an empty node could form an
-/// empty cluster in place of that data.
+/// If the parent is missing, or the folder belongs to another node, is in use, or has other files
+/// than those of a node. Also if it holds an unfinished import, restore or salvage, because an empty
+/// node could form an empty cluster in place of that data.
 pub fn init_if_empty(node: NodeId, data: &Path) -> Result<Identity, StartError> {
     let found = match data.is_dir().then(|| identity_of(data)) {
         None | Some(Err(StartError::NoLog { .. })) => None,
         Some(found) => Some(found?),
     };
-    // `init_joiner` accepts such a folder, so it may also hold an empty store.
-    if found.is_none_or(|identity| identity.cluster == ClusterId::NONE) {
-        check_no_salvage(data)?;
-    }
     let Some(identity) = found else {
+        check_parent(data)?;
         return init_joiner(node, data);
     };
+    // Release 0.1.2 created empty stores beside the mark.
+    if identity.cluster == ClusterId::NONE {
+        check_no_salvage(data)?;
+    }
     if identity.member.node != node {
         return Err(StartError::WrongNode {
             directory: data.to_path_buf(),
@@ -219,6 +237,21 @@ pub fn init_if_empty(node: NodeId, data: &Path) -> Result<Identity, StartError> 
         });
     }
     Ok(identity)
+}
+
+/// Refuses a data folder whose parent is missing, as it is on a volume that is not mounted.
+fn check_parent(data: &Path) -> Result<(), StartError> {
+    let parent = folder_of(data);
+    let exists = parent.try_exists();
+    if exists.map_err(|error| StartError::data(data, error))? {
+        return Ok(());
+    }
+    let cause = format!(
+        "its parent {} is missing; mount its volume, or create that parent if the volume is mounted \
+         and new",
+        parent.display()
+    );
+    Err(StartError::data(data, std::io::Error::other(cause)))
 }
 
 fn create(
@@ -284,7 +317,11 @@ fn check_log(directory: &Path) -> Result<(), StartError> {
     if names.iter().any(|name| is_log(name)) {
         return Ok(());
     }
-    Err(without_log(directory, &names).unwrap_or_else(|| recovery(directory, RecoveryError::Empty)))
+    if let Some(error) = without_log(directory, &names) {
+        return Err(error);
+    }
+    check_no_salvage(directory)?;
+    Err(recovery(directory, RecoveryError::Empty))
 }
 
 /// Refuses the folder of an interrupted import. As an empty node, it could create an empty cluster.
@@ -298,7 +335,7 @@ fn check_no_import(directory: &Path) -> Result<(), StartError> {
     Ok(())
 }
 
-/// Refuses a folder in which a restore or salvage runs, or was interrupted.
+/// Refuses a folder in which a restore or salvage runs, has failed, or was interrupted.
 fn check_no_salvage(directory: &Path) -> Result<(), StartError> {
     if !directory.join(SALVAGING).is_dir() {
         return Ok(());
@@ -344,7 +381,8 @@ const NOBODYS: [&str; 3] = ["fresh", "lost+found", SALVAGING];
 /// Checks that a folder is free for a new log, which would overwrite files with the names that it uses.
 pub(crate) fn check_unused(directory: &Path) -> Result<(), StartError> {
     check_no_import(directory)?;
-    check_names(directory, FileDisk::look_into(directory)?)
+    check_names(directory, FileDisk::look_into(directory)?)?;
+    check_no_salvage(directory)
 }
 
 /// Checks that a folder with these files is free for a new log.
@@ -399,6 +437,23 @@ mod tests {
         let said = init(&[member]).unwrap_err().to_string();
         assert_contains(&said, "write [fd00::a:2]:PORT or [fd00::a]:2");
         assert!(!folder.path().join("node-1").exists());
+    }
+
+    #[test]
+    fn only_a_single_member_may_have_port_0_and_none_an_unspecified_host() {
+        let is_created = |addresses: &[&str]| {
+            let folder = tempfile::tempdir().unwrap();
+            let member = |(node, address): (u64, &&str)| InitialMember {
+                node: NodeId(node),
+                data: folder.path().join(node.to_string()),
+                address: address.to_string(),
+            };
+            init(&Vec::from_iter((1..).zip(addresses).map(member))).is_ok()
+        };
+        assert!(is_created(&["127.0.0.1:0"]));
+        assert!(!is_created(&["db1:7101", "127.0.0.1:0"]));
+        assert!(!is_created(&["0.0.0.0:7101"]));
+        assert!(!is_created(&["db1:7101", "[::]:7101"]));
     }
 
     /// Regression: the error said that writing continues, so an operator waited for a node that had stopped.
