@@ -37,6 +37,8 @@ const REQUEST_ELECTION_TIMEOUTS: u64 = 4;
 /// How much longer a new voter may load its state than it may be without progress in its log. A
 /// restore shows no progress until it ends, and takes minutes for many gigabytes.
 const LOAD_FACTOR: u64 = 10;
+/// The highest legal `snapshot_chunks_max`.
+pub(crate) const CHUNKS_MAX: u32 = 128;
 
 /// Returns an interval of heartbeats that is legal with this election timeout: the given one if
 /// possible, or else a fifth of the timeout, as in the defaults.
@@ -202,7 +204,8 @@ pub struct Options {
     /// Default 256 KiB; legal 1 B to 8 MiB.
     pub snapshot_chunk_bytes: u64,
     /// The maximum number of outstanding requests for parts of a snapshot. A node makes as many as
-    /// keep the link busy, so this limits a transfer over a long, fast link.
+    /// keep the link busy, so this limits a transfer over a long, fast link. Only the receiver's
+    /// value applies.
     ///
     /// Default 128; legal 1 to 128.
     pub snapshot_chunks_max: u32,
@@ -400,7 +403,7 @@ impl Options {
             ("compact_keep_bytes", keep, 0, TIB),
             ("compact_wait_bytes_max", wait, keep, TIB),
             ("snapshot_chunk_bytes", chunk, 1, 8 * MIB),
-            ("snapshot_chunks_max", chunks.into(), 1, 128),
+            ("snapshot_chunks_max", chunks.into(), 1, CHUNKS_MAX.into()),
         ]
     }
 }

@@ -42,5 +42,6 @@ mod snapshots;
 mod subject;
 mod tasks;
 mod timeouts;
+mod transfers;
 mod variants;
 mod versions;

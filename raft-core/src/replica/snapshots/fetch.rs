@@ -14,7 +14,7 @@ use crate::types::{EntryId, Member, SnapshotTicket, Time};
 
 use super::part_request::PartRequest;
 use super::progress_report::ProgressReport;
-use super::rate::{Arrival, Flow, Pace};
+use super::rate::{Arrival, Flow, Pace, longest_part};
 use crate::replica::{Output, StateMachine};
 
 /// How often a part is awaited in vain before its source is given up.
@@ -281,7 +281,7 @@ impl Fetch {
                     took: now - self.heard,
                     was_alone: true,
                 };
-                let longest = source_limit.unwrap_or(options.snapshot_chunk_bytes);
+                let longest = source_limit.unwrap_or_else(|| longest_part(options));
                 self.flow.arrived(arrival, longest, options);
                 self.heard = now;
                 self.stage = Stage::Beginning(Parts {
@@ -305,6 +305,9 @@ impl Fetch {
                     return Taken::No;
                 };
                 self.flow.arrived(arrival, parts.longest(options), options);
+                // A prompt part shortens the patience. The timers have to follow, or the source
+                // would be given up before a lost request is repeated.
+                parts.repeat_by(now + self.flow.patience(options));
                 self.heard = now;
                 Taken::Yes
             }
@@ -436,13 +439,13 @@ impl Fetch {
 
 /// Returns the length of the first part, which is requested before anything is known of the link.
 fn first_length(options: &Options) -> u64 {
-    Flow::new().part_bytes(options.snapshot_chunk_bytes)
+    Flow::new().part_bytes(longest_part(options))
 }
 
 impl Parts {
     /// Returns the length of the longest part to request.
     fn longest(&self, options: &Options) -> u64 {
-        self.source_limit.unwrap_or(options.snapshot_chunk_bytes)
+        self.source_limit.unwrap_or_else(|| longest_part(options))
     }
 
     fn forget_open(&mut self) {
@@ -456,6 +459,15 @@ impl Parts {
             Open::Asked { length, again, .. } => Some((*length, *again)),
             Open::Here(_) => None,
         })
+    }
+
+    /// Lets no open request wait for its repetition beyond `latest`.
+    fn repeat_by(&mut self, latest: Time) {
+        for open in self.open.values_mut() {
+            if let Open::Asked { again, .. } = open {
+                *again = latest.min(*again);
+            }
+        }
     }
 
     /// Returns whether a requested part has not arrived yet.

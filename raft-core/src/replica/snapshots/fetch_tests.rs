@@ -359,15 +359,38 @@ fn missing_parts_are_requested_again_at_the_next_deadline() {
 }
 
 #[test]
-fn a_low_rate_delays_requests_and_giving_up() {
-    // One part per two timeouts.
-    let (options, _, mut fetch) = limited(5);
-    assert_eq!(fetch.next_deadline(&options), Some(Time(200)));
-    assert!(fetch.question(Time(199), &options).is_none());
-    assert!(fetch.question(Time(200), &options).is_some());
-    // Each request is delayed by the rate limit, so four of them take eight timeouts.
-    assert!(!fetch.is_given_up(Time(999), &options));
-    assert!(fetch.is_given_up(Time(1_000), &options));
+fn a_low_rate_shortens_parts_and_delays_requests_and_giving_up() {
+    // Eight heartbeat intervals are four timeouts, so one part of eight bytes takes as long.
+    let options = Options {
+        heartbeat_interval: Span(50),
+        snapshot_bytes_per_timeout: 2,
+        ..options()
+    };
+    let mut fetch = begin(&options, &file(1_000), 8, 0);
+    assert_eq!(fetch.next_deadline(&options), Some(Time(400)));
+    assert!(fetch.question(Time(399), &options).is_none());
+    let request = fetch.question(Time(400), &options);
+    assert_eq!(request.map(|request| request.length), Some(8));
+    // Each request is delayed by the rate limit, so four of them take 16 timeouts.
+    assert!(!fetch.is_given_up(Time(1_999), &options));
+    assert!(fetch.is_given_up(Time(2_000), &options));
+}
+
+/// Regression: a request kept the long timer from a late part. A prompt part then shortened the
+/// patience, and the source was given up before that request was repeated.
+#[test]
+fn a_request_is_repeated_before_its_source_is_given_up() {
+    let (file, mut fetch) = begun(1_000);
+    for offset in [10, 20, 30] {
+        reply(&mut fetch, 390, &file, 10, offset);
+    }
+    while fetch.write::<Counter>().is_some() {}
+    fetch.written(id(5), 40);
+    fetch.flow.window = 20;
+    assert_eq!(questions(&mut fetch, 390), [40, 50]);
+    reply(&mut fetch, 391, &file, 10, 40);
+    let repeats = (391..791).filter(|now| questions(&mut fetch, *now).contains(&50));
+    assert_eq!(repeats.count(), 3);
 }
 
 #[test]

@@ -23,6 +23,24 @@ const PARTS_PER_WINDOW: u64 = 4;
 const LOCAL_WINDOW_BYTES: u64 = 4 << 20;
 /// A part has met no queue if it is late by less than an election timeout divided by this.
 const PROMPT_DIVISOR: u64 = 16;
+/// The most heartbeat intervals between two requests under a rate limit.
+const PAUSE_HEARTBEATS_MAX: u64 = 8;
+
+/// Returns the length of the longest part to request.
+///
+/// A low rate makes the parts short, so that the pauses between them stay short. The source and the
+/// leader do not know that rate, and take a long pause for the end of the transfer. The heartbeat
+/// interval is the measure, because it has to be shorter than the election timeouts of all nodes.
+pub(super) fn longest_part(options: &Options) -> u64 {
+    let rate = u128::from(options.snapshot_bytes_per_timeout);
+    if rate == 0 {
+        return options.snapshot_chunk_bytes;
+    }
+    let pause = options.heartbeat_interval.times(PAUSE_HEARTBEATS_MAX);
+    let bytes = rate * u128::from(pause.0) / u128::from(options.election_timeout.0);
+    let bytes = u64::try_from(bytes).unwrap_or(u64::MAX);
+    bytes.clamp(1, options.snapshot_chunk_bytes)
+}
 
 /// How much to request, and how long to wait for a part.
 #[derive(Clone, Copy, Debug)]

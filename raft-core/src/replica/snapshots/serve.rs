@@ -3,7 +3,7 @@
 //! Invariant: the number of parts being read is limited, for each peer and in total. A peer repeats requests that are
 //! not answered.
 
-use crate::options::Options;
+use crate::options::{CHUNKS_MAX, Options};
 use crate::types::collections::VecMap;
 use crate::types::{EntryId, Index, Member, Time};
 
@@ -88,7 +88,9 @@ impl Serving {
             reading: 0,
         };
         let peer = self.peers.get_or_insert(asked.from, new_peer);
-        if peer.reading >= options.snapshot_chunks_max {
+        // The peer's own limit may be higher than this node's, and each request that is dropped
+        // costs it a timeout.
+        if peer.reading >= CHUNKS_MAX {
             return Served::Busy;
         }
         if peer.id != id {
@@ -218,7 +220,7 @@ mod tests {
     #[test]
     fn the_number_of_parallel_reads_per_peer_is_limited() {
         let mut serving = Serving::default();
-        for _ in 0..4 {
+        for _ in 0..CHUNKS_MAX {
             assert_eq!(serving.asked(0, 2, None), Served::Read(LATEST));
         }
         assert_eq!(serving.asked(0, 2, None), Served::Busy);
