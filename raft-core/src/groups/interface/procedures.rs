@@ -87,7 +87,7 @@ pub struct GroupInfo {
 pub struct Report {
     /// The number of groups that it works on; 0 until it has found them. It grows if it finds more.
     pub total: usize,
-    /// The number of those that are done.
+    /// The number of those that are done. It falls if one of them needs more work after all.
     pub finished: usize,
     /// The groups that it has given up, each with the reason.
     pub unfinished: Vec<(GroupId, ProcedureError)>,

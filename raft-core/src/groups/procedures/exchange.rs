@@ -38,6 +38,8 @@ pub(super) struct Exchange {
     /// The groups on which other procedures have worked, of any age. Only such a group counts as
     /// removed if it is gone. Any other was lost.
     pub(super) shared: BTreeSet<GroupId>,
+    /// The groups that the report counts.
+    counted: BTreeSet<GroupId>,
     /// The number of rounds that were planned.
     rounds: u32,
 }
@@ -62,6 +64,7 @@ impl Exchange {
             wanted: IdMap::new(),
             claims: BTreeSet::new(),
             shared: BTreeSet::new(),
+            counted: BTreeSet::new(),
             rounds: 0,
         })
     }
@@ -77,6 +80,7 @@ impl Exchange {
             wanted,
             claims: BTreeSet::new(),
             shared: BTreeSet::new(),
+            counted: BTreeSet::new(),
             rounds: 0,
         }
     }
@@ -118,6 +122,14 @@ impl Exchange {
         let goals = self.goals(inventory, report);
         if goals.is_empty() {
             return None;
+        }
+        for group in goals.keys() {
+            // A group returns if `from` was silent during its move, and has kept its store. It was
+            // not finished after all, and this round counts it anew.
+            if !self.counted.insert(*group) {
+                report.total -= 1;
+                report.finished -= 1;
+            }
         }
         if self.rounds == ROUNDS_MAX {
             report.total += goals.len();

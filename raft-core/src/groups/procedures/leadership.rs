@@ -47,6 +47,8 @@ pub(super) enum Purpose {
 pub(super) struct Passes {
     purpose: Purpose,
     stage: Stage,
+    /// The groups that any pass has found not done.
+    counted: BTreeSet<GroupId>,
     /// The least [`Verdict::work`] that any pass has left.
     least_work: usize,
     /// The number of passes since the last one that has lowered `least_work`.
@@ -90,6 +92,7 @@ impl Passes {
                 transfers: Transfers::default(),
                 pause_ends: now,
             },
+            counted: BTreeSet::new(),
             least_work: usize::MAX,
             fruitless: 0,
             aged: 0,
@@ -198,10 +201,11 @@ impl Passes {
 
     /// Updates the numbers in the report, and counts the pass as fruitless unless it has left less work than all before it.
     fn count_progress(&mut self, verdict: &Verdict, report: &mut Report) {
-        // A pass may find groups that the earlier ones have not. The total then grows, so that `finished` never falls.
-        let remaining = verdict.remaining.len();
-        report.total = report.total.max(report.finished + remaining);
-        report.finished = report.total - remaining;
+        // A pass may find new groups, and those again that an earlier one has found done.
+        let remaining = verdict.remaining.iter().map(|(group, _)| *group);
+        self.counted.extend(remaining);
+        report.total = self.counted.len();
+        report.finished = report.total - verdict.remaining.len();
 
         if verdict.work < self.least_work {
             self.least_work = verdict.work;

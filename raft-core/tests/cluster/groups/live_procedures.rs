@@ -1,7 +1,7 @@
 //! Procedures while groups come and go, and while a host is closed, cut off or stalled.
 
 use raft_core::groups::{GroupsError, GroupsOutput, Procedure, ProcedureError, Report};
-use raft_core::{GroupId, NodeId, RequestId};
+use raft_core::{GroupId, Input, NodeId, RequestId, Span};
 
 use super::procedures::{LIST, drain, remove, replace, set_hosts, with_learners};
 use super::world::{Work, World, nodes};
@@ -391,4 +391,56 @@ fn a_silent_learner_that_stays_delays_no_deletion() {
     world.crash(5);
     assert_eq!(errors(&world.call(1, drain(3, &[4])).unwrap()), []);
     assert_eq!(world.hosts_with(1), [1, 2, 4, 5]);
+}
+
+/// Regression: the drained host restarted, and kept the stores of the groups that had moved
+/// meanwhile. The next round deleted them, and the drain reported 40 of 40 groups, out of 24.
+#[test]
+fn a_group_counts_once_although_several_rounds_work_on_it() {
+    for procedure in [drain(1, &[4]), replace(1, 4)] {
+        let mut world = World::new(4).with_groups(24, ALL);
+        let request = world.begin(2, procedure);
+        world.run_until_planned(2, request);
+        world.crash(1);
+        assert!(world.run_until(200_000, |world| {
+            let progress = world.groups(2).progress(request);
+            progress.is_some_and(|report| report.finished > 0)
+        }));
+        world.restart(1);
+        let report = world.ending(request).unwrap();
+        assert_eq!((report.finished, report.total), (24, 24), "{report}");
+        assert_eq!(world.stores_on(1), 0);
+    }
+}
+
+/// Regression: a group that was done in one pass, and not in the next, was counted again.
+#[test]
+fn a_group_counts_once_although_its_leadership_returns() {
+    let mut world = World::new(3).with_groups(1, &[1, 2]);
+    // The disk of its other voter will stall, so the hand-over goes on with further passes.
+    world.create(1, 2, &[1, 3]).unwrap();
+    let lead = |world: &mut World, group| {
+        if world.leaders(group) == [1] {
+            return;
+        }
+        let to = Some(NodeId(1));
+        world.order(1, group, |request| Input::TransferLeadership {
+            request,
+            to,
+        });
+        assert!(world.run_until(1_000, |world| world.leaders(group) == [1]));
+    };
+    world.run(1_000);
+    lead(&mut world, 1);
+    lead(&mut world, 2);
+    world.hold(|work| work.host == 3 && work.writes().is_some());
+    let request = world.begin(1, Procedure::HandOver(Span::from_secs(60)));
+    assert!(world.run_until(60_000, |world| {
+        let progress = world.groups(1).progress(request);
+        progress.is_some_and(|report| report.finished > 0)
+    }));
+    world.run(50);
+    assert_eq!(world.leaders(1), [2]);
+    lead(&mut world, 1);
+    assert_eq!(world.ending(request).unwrap().total, 2);
 }
