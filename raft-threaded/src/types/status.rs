@@ -29,6 +29,9 @@ pub struct ServerStatus {
     /// The reason why this node knows no leader, as far as it can tell: the voters with which it cannot exchange
     /// messages, if any, or [what it waits for](NodeStatus::waiting_for) to get a cluster.
     pub no_leader: Option<String>,
+    /// The nodes in its [list of peers](crate::Server::set_peers) that are no members and do not
+    /// answer, each with its address and the cause.
+    pub silent_peers: Vec<String>,
     /// The reason why writes through this node fail although there is a leader, as far as the node knows.
     pub writes_fail: Option<String>,
     /// The last change of leader that this node has seen since its start, if any.

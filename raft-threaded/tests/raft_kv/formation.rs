@@ -46,14 +46,71 @@ fn a_waiting_node_says_for_whom_and_the_cluster_forms_once_all_run() {
     wait_for_log(&cluster, 0, reason);
     let status = run(&["status", "--to", &cluster.nodes[0].to()]).out;
     assert!(status.contains(reason), "{status}");
-    eventually("the reason in /ready", || {
-        get(metrics, "/ready").filter(|(code, text)| code.contains("503") && text.contains(reason))
-    });
+    wait_until_unready(metrics, reason);
 
     cluster.nodes[1].start();
     cluster.nodes.iter().for_each(wait_until_member);
     set(&cluster, 0, "formed");
     check(&cluster, 1, "formed");
+}
+
+/// Gives a node a list with these entries and a port for probes, starts it, and returns that port.
+fn start_listed(node: &mut Node, places: &[String]) -> u16 {
+    let metrics = free_port();
+    node.flags.push(format!("--peers={}", places.join(",")));
+    node.flags
+        .push(format!("--metrics-addr=127.0.0.1:{metrics}"));
+    node.start();
+    metrics
+}
+
+fn wait_until_unready(metrics: u16, reason: &str) {
+    eventually(reason, || {
+        get(metrics, "/ready").filter(|(code, text)| code.contains("503") && text.contains(reason))
+    });
+}
+
+/// Regression: the list had the client ports. The nodes only advised to start all listed nodes.
+#[test]
+fn a_waiting_node_says_that_a_listed_port_is_not_that_for_peers() {
+    let mut cluster = empty_nodes();
+    let place = |node: &Node| format!("{}={}", node.id, node.to());
+    let places: Vec<String> = cluster.nodes.iter().map(place).collect();
+    let probes = cluster.nodes.iter_mut().map(|node| {
+        node.flags.push("--form-cluster".to_string());
+        start_listed(node, &places)
+    });
+    let probes: Vec<u16> = probes.collect();
+    for node in &cluster.nodes[1..] {
+        let cause = format!(
+            "node {} at {}: the service at this address",
+            node.id,
+            node.to()
+        );
+        wait_until_unready(probes[0], &cause);
+        wait_for_log(&cluster, 0, &cause);
+        let status = run(&["status", "--to", &cluster.nodes[0].to()]).out;
+        assert_eq!(status.matches(&cause).count(), 1, "{status}");
+    }
+}
+
+#[test]
+fn a_member_says_why_it_cannot_reach_a_listed_newcomer() {
+    let mut cluster = Cluster::new(1).with_short_timeout();
+    let address = format!("127.0.0.1:{}", free_port());
+    let places = [cluster.nodes[0].place(), format!("2={address}")];
+    let metrics = start_listed(&mut cluster.nodes[0], &places);
+    let cause = format!("node 2 at {address}: Connection refused");
+    wait_for_log(&cluster, 0, &cause);
+    eventually("the cause in the status", || {
+        let status = run(&["status", "--to", &cluster.nodes[0].to()]).out;
+        status.contains(&cause).then_some(())
+    });
+    // Scripts wait for this text while they give the longer list to one member after the other.
+    eventually("a ready member", || {
+        get(metrics, "/ready").filter(|(_, text)| text == "ok\n")
+    });
+    assert_eq!(cluster.nodes[0].log().matches(&cause).count(), 1);
 }
 
 /// Regression: after a restore was killed, the nodes formed an empty cluster and reported it as healthy.

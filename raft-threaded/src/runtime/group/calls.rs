@@ -63,8 +63,8 @@ pub(crate) enum FormationCall {
 #[derive(Default)]
 pub(crate) struct Answers {
     pub(crate) reports: Vec<(NodeId, Vec<u8>)>,
-    /// Why a node has not answered, if one has not.
-    pub(crate) failure: Option<String>,
+    /// The nodes without a report, each with a sentence that has its address and the cause.
+    pub(crate) failures: Vec<(NodeId, String)>,
 }
 
 /// A call, and the replica that it is for.

@@ -3,7 +3,7 @@
 //!
 //! Invariant: a repeated request creates no second cluster.
 
-use raft_core::replica::{Admin, AdminStep, RequestError};
+use raft_core::replica::{Admin, AdminStep, FormationWait, RequestError};
 use raft_core::{
     ClusterId, EntryId, IdentityRefusal, Input, MembershipChange, Outcome, Quota, Rejection,
     RequestId, Status, StorageId, Time, Versions,
@@ -194,7 +194,7 @@ impl<S: SendMachine, F: Front<S>> Group<'_, S, F> {
             self.answer_admin(io, request, Ok(AdminOutcome::Existed));
         } else if io.transport.is_wanted(io.now) {
             return Err(ClientError::Wanted { node: place.node });
-        } else if let Some(found) = wait.and_then(|waiting| waiting.wait.cluster()) {
+        } else if let Some(found) = wait.and_then(FormationWait::cluster) {
             return Err(Rejection::Identity(IdentityRefusal::Occupied { found }).into());
         } else if is_verified {
             let input = Input::Init {

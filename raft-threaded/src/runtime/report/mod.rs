@@ -9,6 +9,7 @@ pub(crate) mod incidents;
 mod leader_changes;
 pub(crate) mod links;
 pub(crate) mod recorder;
+mod silent_peers;
 mod slow_calls;
 mod status;
 pub(crate) mod summary;
@@ -23,6 +24,7 @@ use self::audit::Audit;
 use self::diagnosis::cause_of_no_leader;
 use self::leader_changes::{Flapping, LeaderChanges, Outage};
 use self::links::LinkReports;
+use self::silent_peers::SilentPeers;
 use self::slow_calls::Busy;
 pub(crate) use self::status::{LostSnapshot, ProcessStatus, SnapshotFailure};
 use crate::base::advice::Advised;
@@ -67,26 +69,11 @@ pub(crate) struct Reporter {
     pub(crate) lost_snapshot: Option<LostSnapshot>,
     pub(crate) link_reports: LinkReports,
     /// The reason why a server with a list of peers had no cluster after its last round.
-    pub(crate) waiting_for: Option<Box<Waiting>>,
+    pub(crate) waiting_for: Option<Box<FormationWait>>,
+    /// The listed nodes that did not answer in that round.
+    pub(crate) silent_peers: Option<Box<SilentPeers>>,
     /// The listed nodes that belonged to another cluster in that round.
     pub(crate) in_other_clusters: Box<[NodeId]>,
-}
-
-/// The reason why a server with a list of peers has no cluster.
-#[derive(Debug, PartialEq)]
-pub(crate) struct Waiting {
-    pub(crate) wait: FormationWait,
-    /// Why the first silent node has not answered, if there is one.
-    pub(crate) failure: Option<String>,
-}
-
-impl std::fmt::Display for Waiting {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match &self.failure {
-            Some(failure) => write!(f, "{}; {failure}", self.wait),
-            None => self.wait.fmt(f),
-        }
-    }
 }
 
 impl Reporter {

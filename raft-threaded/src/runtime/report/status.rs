@@ -3,8 +3,8 @@
 use raft_core::codec::{FORMAT_MINOR, FORMAT_VERSION};
 use raft_core::collections::VecMap;
 use raft_core::replica::{
-    Divergence, MachineCalls, MachineFailure, Receiving, Replica, SnapshotDone, SnapshotRefusal,
-    StateMachine,
+    Divergence, FormationWait, MachineCalls, MachineFailure, Receiving, Replica, SnapshotDone,
+    SnapshotRefusal, StateMachine,
 };
 use raft_core::wal::{LOG_VERSION, SNAPSHOT_VERSION, SnapshotError};
 use raft_core::{
@@ -12,11 +12,11 @@ use raft_core::{
 };
 use tracing::warn;
 
+use super::Reporter;
 use super::diagnosis::{
     failures_tolerated, is_reachable, membership_change, troubles, why_no_leader,
 };
 use super::leader_changes::LeaderChanges;
-use super::{Reporter, Waiting};
 use crate::base::clock;
 use crate::runtime::front::Served;
 use crate::runtime::resources::Measured;
@@ -139,7 +139,7 @@ impl Reporter {
     }
 
     /// Returns what the node waits for, as long as it has no cluster.
-    fn waiting(&self, status: &Status<'_>) -> Option<&Waiting> {
+    fn waiting(&self, status: &Status<'_>) -> Option<&FormationWait> {
         let is_blank = status.identity.cluster == ClusterId::NONE;
         self.waiting_for.as_deref().filter(|_| is_blank)
     }
@@ -149,7 +149,7 @@ impl Reporter {
         let lost_snapshot = self.lost_snapshot.as_ref();
         let lost_snapshot = lost_snapshot.filter(|lost| Some(lost.id) == status.snapshot);
         NodeStatus {
-            waiting_for: self.waiting(status).map(|waiting| waiting.wait.clone()),
+            waiting_for: self.waiting(status).cloned(),
             in_other_clusters: self.in_other_clusters.to_vec(),
             lost_snapshot: lost_snapshot.map(|lost| lost.error.to_string()),
             ..node
@@ -175,7 +175,11 @@ impl Reporter {
             disk_limit: measured.disk_limit.map(|limit| limit.to_string()),
             ..self.with_reports(replica.node, status)
         };
-        let waiting_for = self.waiting(status).map(ToString::to_string);
+        let silent_peers = self.silent_peers.as_ref();
+        let silent_peers = silent_peers.map_or_else(Vec::new, |peers| peers.describe(status, now));
+        let waiting_for = self
+            .waiting(status)
+            .map(|wait| why_waiting(wait, &silent_peers));
         ServerStatus {
             node,
             id: status.identity.member.node.0,
@@ -184,6 +188,7 @@ impl Reporter {
             term: status.term.0,
             leader: status.leader.map(|leader| leader.node.0),
             no_leader: waiting_for.or_else(|| why_no_leader(status, &troubles)),
+            silent_peers,
             writes_fail: self.why_writes_fail(status, served.no_room),
             leader_change: leader_change(status, &self.leader_changes),
             leader_changes: self.leader_changes.counts.clone(),
@@ -244,6 +249,17 @@ impl Reporter {
             },
         }
     }
+}
+
+/// Describes a wait for a cluster, with the listed nodes that do not answer.
+fn why_waiting(wait: &FormationWait, silent_peers: &[String]) -> String {
+    let mut parts = vec![wait.to_string()];
+    parts.extend_from_slice(silent_peers);
+    // Only the leader sees why its connections to this node fail.
+    if let FormationWait::Admission(_) | FormationWait::AutomaticReplacement(_) = wait {
+        parts.push("the leader's status shows whether it can reach this node".to_string());
+    }
+    parts.join("; ")
 }
 
 fn machine_calls(methods: &MachineCalls) -> Vec<MachineCallsStatus> {

@@ -2,13 +2,14 @@
 //!
 //! Invariant: the transport answers questions with the report for the node's present identity.
 
+use std::io::ErrorKind;
 use std::thread;
 use std::time::Duration;
 
 use raft_core::replica::{Formation, FormationStep, StateMachine};
 use raft_core::wal::DiskError;
 use raft_core::{NodeId, Options, PeerList, Time};
-use tracing::{debug, info, warn};
+use tracing::{info, warn};
 
 use super::Single;
 use crate::base::threads::spawn;
@@ -17,10 +18,10 @@ use crate::runtime::group::SendMachine;
 use crate::runtime::group::calls::{Answers, Call, CallOutlet, FormationCall};
 use crate::runtime::group::replies::{Completion, Waiter};
 use crate::runtime::main_loop::io::Io;
-use crate::runtime::report::Waiting;
 use crate::runtime::request::{AdminOp, MemberOp, Request};
 use crate::storage::snapshots::Work;
 use crate::transport::Inquiry;
+use crate::transport::tcp::who_is::AskError;
 use crate::types::peers_error::PeersError;
 
 /// The formation of a server, and what it needs to begin one.
@@ -111,22 +112,22 @@ impl<S: SendMachine, F: Front<S>> Single<S, F> {
             self.peers.stored.as_deref(),
         )?);
         self.follow_list(io);
-        self.report_wait(None);
+        self.report_wait(Vec::new(), io.now);
         Ok(())
     }
 
-    /// Puts the reason to wait into the status, and logs it if it is new.
-    fn report_wait(&mut self, failure: Option<String>) {
+    /// Puts the reason to wait and the silent nodes into the status, and logs what is new.
+    fn report_wait(&mut self, failures: Vec<(NodeId, String)>, now: Time) {
+        let status = self.replica.status();
         let formation = self.peers.formation.as_ref();
-        let wait = formation.and_then(|formation| formation.waiting_for(&self.replica.status()));
-        let wait = wait
-            .cloned()
-            .map(|wait| Box::new(Waiting { wait, failure }));
-        let reported = &mut self.state.reporter.waiting_for;
-        if let Some(wait) = wait.as_ref().filter(|_| wait != *reported) {
+        let wait = formation.and_then(|formation| formation.waiting_for(&status));
+        let reporter = &mut self.state.reporter;
+        if let Some(wait) = wait.filter(|_| wait != reporter.waiting_for.as_deref()) {
             info!(%wait, "this node has no cluster yet");
         }
-        *reported = wait;
+        reporter.waiting_for = wait.cloned().map(Box::new);
+        let silent_peers = reporter.silent_peers.get_or_insert_default();
+        silent_peers.note_round(failures, &status, &self.peers.options, now);
     }
 
     /// Puts the nodes of other clusters into the status, and logs the new ones.
@@ -153,7 +154,7 @@ impl<S: SendMachine, F: Front<S>> Single<S, F> {
         {
             self.take_formation_step(io, step);
         }
-        self.report_wait(answers.failure);
+        self.report_wait(answers.failures, io.now);
         self.report_other_clusters();
         self.publish_report(io);
     }
@@ -203,17 +204,17 @@ struct Question {
 }
 
 impl Question {
-    /// Returns the report of the node, if it has a list of peers, or why it has not answered.
-    fn ask(self, timeout: Duration) -> Result<Option<(NodeId, Vec<u8>)>, String> {
-        let node = self.node;
-        let address = self.address;
-        match self.inquiry.report_of(&address, timeout) {
-            Ok(report) => Ok(report.map(|report| (node, report))),
-            Err(error) => {
-                debug!(node = node.0, %address, %error, "a listed node does not answer");
-                Err(format!("node {node} at {address}: {error}"))
+    /// Returns the report of the node, or a sentence that says why there is none.
+    fn ask(self, timeout: Duration) -> Result<Vec<u8>, String> {
+        let cause = match self.inquiry.report_of(&self.address, timeout) {
+            Ok(Some(report)) => return Ok(report),
+            Ok(None) => "it runs without a list of peers; give it the list".to_string(),
+            Err(AskError::Io(error)) if error.kind() == ErrorKind::ConnectionRefused => {
+                format!("{error}; start the node there, or correct the list")
             }
-        }
+            Err(error) => error.to_string(),
+        };
+        Err(format!("node {} at {}: {cause}", self.node, self.address))
     }
 }
 
@@ -222,16 +223,15 @@ fn ask_all(questions: Vec<Question>, timeout: Duration) -> Answers {
     thread::scope(|scope| {
         let ask = |question: Question| {
             let builder = thread::Builder::new().name("raft-asking".to_string());
-            builder
-                .spawn_scoped(scope, move || question.ask(timeout))
-                .ok()
+            let work = move || (question.node, question.ask(timeout));
+            builder.spawn_scoped(scope, work).ok()
         };
         let threads: Vec<_> = questions.into_iter().filter_map(ask).collect();
         let mut answers = Answers::default();
-        for result in threads.into_iter().filter_map(|thread| thread.join().ok()) {
+        for (node, result) in threads.into_iter().filter_map(|thread| thread.join().ok()) {
             match result {
-                Ok(report) => answers.reports.extend(report),
-                Err(failure) => _ = answers.failure.get_or_insert(failure),
+                Ok(report) => answers.reports.push((node, report)),
+                Err(failure) => answers.failures.push((node, failure)),
             }
         }
         answers

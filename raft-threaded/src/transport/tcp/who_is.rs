@@ -1,12 +1,14 @@
 //! Asks for the identity of the node at an address, on a thread that may block.
 
+use std::collections::BTreeSet;
 use std::io::{self, ErrorKind, Read, Write};
-use std::net::TcpStream;
+use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use raft_core::Time;
 
+use crate::base::channel::unbounded;
 use crate::base::clock;
 use crate::net::dns::{Names, TimeLimit};
 use crate::net::frame::{FrameError, small_frame, take_frame};
@@ -94,11 +96,37 @@ impl AskOverTcp {
         ask: fn(TcpStream, &Security, Duration) -> Result<T, AskError>,
     ) -> Result<T, AskError> {
         let security = self.security.clone();
-        self.names.reach(address, limit, move |address, timeout| {
+        let (attempts, tried) = unbounded();
+        let answer = self.names.reach(address, limit, move |address, timeout| {
+            // An attempt may outlast the question.
+            let _ = attempts.send(address);
             let stream = TcpStream::connect_timeout(&address, timeout)?;
             ask(stream, &security, timeout)
-        })
+        });
+        match answer {
+            Err(AskError::Io(error)) => {
+                let tried = tried.try_iter().collect();
+                Err(AskError::Io(with_attempts(error, address, &tried)))
+            }
+            answer => answer,
+        }
     }
+}
+
+/// Adds the IP addresses of a name to the error for it.
+fn with_attempts(error: io::Error, name: &str, tried: &BTreeSet<SocketAddr>) -> io::Error {
+    if tried.is_empty() {
+        return error;
+    }
+    let mut text = error.to_string();
+    if name.parse::<SocketAddr>().is_err() {
+        let addresses: Vec<String> = tried.iter().map(ToString::to_string).collect();
+        text = format!("{text} at {}", addresses.join(", "));
+    }
+    if error.kind() == ErrorKind::ConnectionRefused && tried.iter().all(SocketAddr::is_ipv6) {
+        text.push_str(", and a node that listens on 0.0.0.0 accepts no IPv6");
+    }
+    io::Error::new(error.kind(), text)
 }
 
 /// Asks for the identity of the node at the other end.
@@ -137,7 +165,8 @@ impl Answer {
 
     fn introduction(&mut self) -> Result<Introduction, AskError> {
         let answer = self.frame(ANSWER_BYTES_MAX)?;
-        let answer = answer.ok_or_else(|| io::Error::from(ErrorKind::UnexpectedEof))?;
+        let closed = "the service at this address closed the connection without an answer";
+        let answer = answer.ok_or_else(|| io::Error::new(ErrorKind::UnexpectedEof, closed))?;
         match Introduction::decode(&answer) {
             Ok(introduction) => {
                 let node = introduction.identity.member.node;
@@ -187,13 +216,12 @@ mod tests {
     use std::thread::{self, JoinHandle};
 
     use super::*;
-    use crate::base::channel;
     use crate::base::mutex::lock;
     use crate::net::resolver::LookupError;
     use crate::transport::fixtures::{identity, introduction, listener, member};
 
     /// Answers one connection with these bytes.
-    fn answering(answer: Vec<u8>) -> (std::net::SocketAddr, JoinHandle<()>) {
+    fn answering(answer: Vec<u8>) -> (SocketAddr, JoinHandle<()>) {
         let (listener, address) = listener();
         let work = move || {
             let (mut stream, _) = listener.accept().unwrap();
@@ -208,7 +236,7 @@ mod tests {
     /// took 12 s. The answers of all other nodes were then too old, and no disk was replaced.
     #[test]
     fn the_time_limit_for_a_report_includes_the_lookup_of_the_name() {
-        let (_test_runs, test_ends) = channel::unbounded::<()>();
+        let (_test_runs, test_ends) = unbounded::<()>();
         let test_ends = Mutex::new(test_ends);
         let inquiry = AskOverTcp {
             names: Names::new(move |_| {
@@ -220,6 +248,40 @@ mod tests {
         let asked = inquiry.report_of("db3:7103", Duration::from_millis(10));
         let error = asked.unwrap_err().to_string();
         assert_eq!(error, "the name server does not answer");
+    }
+
+    #[test]
+    fn a_refusal_names_the_addresses_of_a_name_and_the_lack_of_ipv4() {
+        let explained = |name, tried: &[&str]| {
+            let tried = tried.iter().map(|address| address.parse().unwrap());
+            let refused = ErrorKind::ConnectionRefused.into();
+            with_attempts(refused, name, &tried.collect()).to_string()
+        };
+        assert_eq!(
+            explained("10.0.0.3:1", &["10.0.0.3:1"]),
+            "connection refused"
+        );
+        assert_eq!(
+            explained("db3:1", &["[::1]:1", "10.0.0.3:1"]),
+            "connection refused at 10.0.0.3:1, [::1]:1"
+        );
+        assert_eq!(
+            explained("db3:1", &["[::1]:1"]),
+            "connection refused at [::1]:1, and a node that listens on 0.0.0.0 accepts no IPv6"
+        );
+    }
+
+    #[test]
+    fn an_error_names_the_address_that_was_tried() {
+        let (listener, address) = listener();
+        drop(listener);
+        let inquiry = AskOverTcp {
+            names: Names::new(move |_| Ok(vec![address])),
+            security: Security::default(),
+        };
+        let asked = inquiry.report_of("db3:7103", Duration::from_secs(60));
+        let error = asked.unwrap_err().to_string();
+        assert!(error.ends_with(&format!(" at {address}")), "{error}");
     }
 
     #[test]

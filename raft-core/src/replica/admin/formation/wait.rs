@@ -11,11 +11,8 @@ use crate::wal::DiskError;
 #[non_exhaustive]
 pub enum FormationWait {
     /// These nodes have not answered with a list of peers. One of them may have the data.
-    #[error(
-        "waiting for {} to answer: start all listed nodes with the list of peers, and check their \
-         addresses",
-        names(.0)
-    )]
+    /// Only the driver knows why.
+    #[error("waiting for {} to answer", names(.0))]
     Answers(Vec<NodeId>),
     /// The second node has answered at the address of the first.
     #[error("expected node {0} at its address, found node {1}: correct the list of peers")]

@@ -125,6 +125,11 @@ fn details(status: &Value, now: u64) -> Vec<(&'static str, String)> {
     let text = |field: &str| status[field].as_str();
     let number = |field: &str| status[field].as_u64();
     rows.extend(text("no_leader").map(|why| ("no leader", why.to_string())));
+    // The reason of a node without a cluster names them already.
+    if text("standing") != Some("waiting") {
+        let silent = status["silent_peers"].as_array().into_iter().flatten();
+        rows.extend(silent.filter_map(|why| Some(("no answer", why.as_str()?.to_string()))));
+    }
     rows.extend(text("writes_fail").map(|why| ("writes", format!("fail: {why}"))));
     let tolerated = number("failures_tolerated");
     rows.extend(tolerated.map(|count| ("may fail", format!("{count} more of the voters"))));
