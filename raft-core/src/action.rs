@@ -209,6 +209,10 @@ pub enum Rejection {
     /// No majority confirmed the read in time, or a slow disk delayed this node.
     #[error("a majority, or the disk of this node, did not answer in time")]
     NoQuorum,
+    /// The state of this node has not reached the entry that the request needs in time. Other nodes
+    /// may serve it.
+    #[error("this node is behind: {0}; ask another node, or try again later")]
+    Behind(Lag),
     /// The node has halted.
     #[error("the node has halted")]
     Halted,
@@ -347,6 +351,30 @@ pub enum Quota {
     /// An earlier request with the same [`RequestId`] is pending. That one still gets its own outcome, after this refusal.
     #[error("an earlier request with the same id has no outcome yet")]
     RequestId,
+}
+
+/// The reason why the state of a node lacks committed entries.
+#[derive(Clone, Copy, Debug, Hash, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum Lag {
+    /// It needs entries that the leader's log no longer has, and fetches a snapshot.
+    #[error("it is receiving a snapshot")]
+    ReceivingSnapshot,
+    /// Its state machine restores a snapshot, as after a start.
+    #[error("it is loading a snapshot")]
+    LoadingSnapshot,
+    /// An attempt to restore a snapshot has failed, and is repeated.
+    #[error("it cannot restore its snapshot")]
+    RestoreFails,
+    /// Its state machine has not applied all entries of its log.
+    #[error("it is applying a backlog of entries")]
+    Applying,
+    /// Its disk has not stored the entries that it has received.
+    #[error("its disk has not stored the latest entries")]
+    Storing,
+    /// The entries have not arrived.
+    #[error("entries from the leader have not arrived")]
+    MissingEntries,
 }
 
 /// A change of the node's state, for logs and monitoring.

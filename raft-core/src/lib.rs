@@ -188,8 +188,8 @@ pub mod wire {
 pub use bytes::Bytes;
 
 pub use self::action::{
-    Action, Alert, CompactLog, HaltReason, HandOverReason, IdentityRefusal, Observation, Outcome,
-    Persist, Quota, ReadLog, Refusal, Rejection, RoleKind, TransferRefusal,
+    Action, Alert, CompactLog, HaltReason, HandOverReason, IdentityRefusal, Lag, Observation,
+    Outcome, Persist, Quota, ReadLog, Refusal, Rejection, RoleKind, TransferRefusal,
 };
 pub use self::entry::{Entry, Payload, RunError, check_run};
 pub use self::error::{OptionsError, RestoreError};

@@ -4,7 +4,7 @@ use raft_core::replica::{
     Applied, Durable, Output, ReplicaImage, RequestError, Serde, StateMachine,
 };
 use raft_core::{
-    Body, Bytes, EntryId, Index, Input, Options, Outcome, Quota, Rejection, RequestId, Session,
+    Body, Bytes, EntryId, Index, Input, Lag, Options, Outcome, Quota, Rejection, RequestId, Session,
 };
 
 use super::comparisons;
@@ -227,4 +227,24 @@ fn no_barrier_succeeds_on_a_state_that_is_known_to_be_wrong() {
     outputs.extend(subject.receive(2, session, Body::ForwardReadReply { index }));
     outputs.extend(subject.act(|replica, at| replica.read_barrier(at, RequestId(2))));
     assert_eq!(ended(&outputs), [Err(Rejection::WrongState); 2]);
+}
+
+#[test]
+fn a_barrier_behind_calls_that_return_names_the_backlog() {
+    let options = Options {
+        apply_bytes_max: 1,
+        ..Options::default()
+    };
+    let mut subject = Subject::follower(options, Store::default());
+    subject.replica.defer_calls();
+    receive(&mut subject, 1_000);
+    let mut results = barrier(&mut subject, 1_000);
+    while results.is_empty() {
+        let task = subject.replica.take_task().unwrap();
+        results.extend(ended(&subject.follow_for(options.heartbeat_interval)));
+        results.extend(ended(
+            &subject.act(|replica, at| replica.put_back(at, task.run())),
+        ));
+    }
+    assert_eq!(results, [Err(Rejection::Behind(Lag::Applying))]);
 }

@@ -2,7 +2,8 @@
 
 use raft_core::replica::{Applied, HealthIssue, RequestError, Serde, StateMachine};
 use raft_core::{
-    AppendOutcome, Body, Bytes, EntryId, Index, Input, NodeId, Options, RequestId, Round, Span,
+    AppendOutcome, Body, Bytes, EntryId, Index, Input, NodeId, Options, RequestId, Restored, Round,
+    Span, Term,
 };
 
 use super::journal::Journal;
@@ -200,4 +201,30 @@ fn a_follower_reports_an_entry_that_does_not_arrive_until_it_makes_progress() {
         assert_eq!(troubles_after(&mut subject, 0), []);
     }
     assert_eq!(troubles_after(&mut subject, 20), []);
+}
+
+/// Regression: the answers of a restarted follower did not reach its leader, so its log was never
+/// confirmed. It reported that it was loading, for which the advice is to wait.
+#[test]
+fn a_follower_whose_log_is_never_confirmed_is_not_loading() {
+    let mut subject = Subject::follower(Options::default(), Journal::default());
+    let identity = subject.replica.identity();
+    let mut restored = Restored::new(identity, subject.replica.status().configuration.clone());
+    restored.hard_state.term = Term(1);
+    restored.terms.append(id(1, 1));
+    restored.tail.push(command(1));
+    subject = Subject::of_store(Options::default(), restored, Journal::default());
+    for round in 1..=20 {
+        subject.now = subject.now + Span::from_millis(100);
+        let heartbeat = Body::Heartbeat {
+            commit: Index(0),
+            read_index: Index(1),
+            round: Round(round),
+            promise: Span(0),
+            priority: 1,
+        };
+        subject.receive(2, LEADS, heartbeat);
+    }
+    let troubles = subject.replica.troubles(subject.now, Span::from_secs(60));
+    assert_eq!(troubles, [HealthIssue::MissingEntry(Index(1))]);
 }

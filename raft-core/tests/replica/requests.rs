@@ -3,7 +3,7 @@
 use raft_core::record::{Occasion, Recording};
 use raft_core::replica::{Output, Replica, RequestError, Serde, SnapshotRefusal};
 use raft_core::{
-    Body, Bytes, EntryId, Event, ForwardOutcome, Index, Input, Options, Quota, Rejection,
+    Body, Bytes, EntryId, Event, ForwardOutcome, Index, Input, Lag, Options, Quota, Rejection,
     RequestId, Session, Time,
 };
 
@@ -67,7 +67,9 @@ fn every_finished_query_frees_its_place() {
         // The entries they wait for never arrive.
         let exchange = ask(&mut subject, &[1, 2, 3]);
         assert_eq!(replies(&tell(&mut subject, exchange, 9)), []);
-        let late = Err(RequestError::Rejected(Rejection::NoQuorum));
+        let late = Err(RequestError::Rejected(Rejection::Behind(
+            Lag::MissingEntries,
+        )));
         let outputs = subject.follow_for(Options::default().request_timeout);
         assert_eq!(replies(&outputs), all(late));
     }

@@ -1,13 +1,16 @@
 //! A follower whose restore fails.
 
-use raft_core::replica::{HealthIssue, ImageError, Output, SnapshotDone, StateMachine};
+use raft_core::replica::{
+    HealthIssue, ImageError, Output, RequestError, SnapshotDone, StateMachine,
+};
 use raft_core::wal::SnapshotError;
 use raft_core::{
-    Action, Body, Bytes, Configuration, EntryId, HaltReason, Options, SnapshotMeta, Span,
+    Action, Body, Bytes, Configuration, EntryId, HaltReason, Index, Lag, Options, Rejection,
+    RequestId, SnapshotMeta, Span,
 };
 
 use super::journal::Journal;
-use super::subject::{LEADS, Subject, append, asked, command, id, member};
+use super::subject::{LEADS, Subject, append, asked, command, id, member, replies};
 
 const FIRST: EntryId = id(1, 3);
 const LATER: EntryId = id(1, 9);
@@ -129,4 +132,49 @@ fn the_only_snapshot_halts_the_node_if_it_is_of_other_types() {
     let unknown = HaltReason::SnapshotUnknown { id: FIRST };
     let halts = |output| matches!(output, &Output::Action(Action::Halt(why)) if why == unknown);
     assert!(outputs.iter().any(halts));
+}
+
+/// Checks the cause with which a query and a barrier fail, although the leader has answered.
+#[track_caller]
+fn check_reads_fail(mut subject: Subject<Journal>, expected: Lag) {
+    let outputs = subject.act(|replica, at| {
+        replica.query(at, RequestId(1), ());
+        replica.read_barrier(at, RequestId(2));
+    });
+    let session = asked(&outputs, |body| matches!(body, Body::ForwardRead { .. }));
+    let index = Some(Index(3));
+    subject.receive(2, session, Body::ForwardReadReply { index });
+    let mut outputs = Vec::new();
+    for _ in 0..10 {
+        // The leader repeats its offer, if a transfer is what the node needs.
+        if expected == Lag::ReceivingSnapshot {
+            let source = member(2);
+            subject.receive(2, LEADS, Body::InstallSnapshot { id: FIRST, source });
+        }
+        outputs.extend(subject.follow_for(Span(Options::default().request_timeout.0 / 10)));
+    }
+    let behind = Err(RequestError::Rejected(Rejection::Behind(expected)));
+    assert_eq!(replies(&outputs), [(2, behind), (1, behind)]);
+}
+
+/// Regression: the error blamed the majority or the disk, which had both answered.
+#[test]
+fn a_read_at_a_follower_that_is_behind_fails_with_the_cause() {
+    let follower = || Subject::follower(Options::default(), Journal::default());
+    check_reads_fail(follower(), Lag::MissingEntries);
+    check_reads_fail(follower(), Lag::ReceivingSnapshot);
+    check_reads_fail(restoring(), Lag::LoadingSnapshot);
+
+    let mut failing = restoring();
+    fail(&mut failing, no_space());
+    check_reads_fail(failing, Lag::RestoreFails);
+
+    let mut stalled = follower();
+    stalled.stalls = true;
+    stalled.receive(
+        2,
+        LEADS,
+        append(EntryId::ZERO, 3, (1..=3).map(command).collect()),
+    );
+    check_reads_fail(stalled, Lag::Storing);
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use raft_core::replica::{
     Applied, Durable, Image, ImageContext, ImageError, Serde, Sink, Source, StateMachine,
 };
-use raft_core::{Bytes, ClusterId, Configuration, EntryId, GroupId, NodeId, Span};
+use raft_core::{Bytes, ClusterId, Configuration, EntryId, GroupId, Lag, NodeId, Rejection, Span};
 use raft_threaded::{
     Client, Host, HostOptions, InitialMember, Joiner, MemberRole, Server, init, init_host,
     init_joiner,
@@ -197,4 +197,39 @@ fn no_read_after_a_barrier_is_stale_on_a_host() {
     write(&leader, 100);
     eventually("a member", || hosts[0].attach(GROUP, NodeId(2)).ok());
     check_reads(&leader, &hosts[1].client(GROUP).unwrap(), &databases[1]);
+}
+
+/// Regression: reads at a follower that restored a large snapshot blamed the majority.
+#[test]
+fn a_read_at_a_loading_follower_says_so() {
+    let folder = tempfile::tempdir().unwrap();
+    let seats = [1, 2, 3].map(|node| seat(folder.path(), node));
+    init(&seats).unwrap();
+    let start = |seat: &InitialMember, database: &Arc<Database>| {
+        let mut options = server_options(&seat.data, seat.address.parse().unwrap());
+        options.node.election_timeout = Span::from_millis(500);
+        options.node.request_timeout = Span::from_secs(1);
+        Server::start(options, Register::on(database)).unwrap()
+    };
+    let [first, _second, third] = seats.each_ref().map(|seat| start(seat, &Arc::default()));
+    write(&third.client(), 1);
+    eventually("a snapshot", || third.client().snapshot().ok());
+    third.shutdown().unwrap();
+    write(&first.client(), 2);
+
+    let database = Arc::<Database>::default();
+    let third;
+    // A failed test drops this before the server, which waits for its image.
+    let slow_image = database.staged.lock().unwrap();
+    third = start(&seats[2], &database);
+    let client = third.client();
+    let loading = Some(Rejection::Behind(Lag::LoadingSnapshot).into());
+    eventually("the cause", || {
+        (client.query(()).err() == loading).then_some(())
+    });
+    eventually("the cause", || {
+        (client.read_barrier().err() == loading).then_some(())
+    });
+    drop(slow_image);
+    client.session(PATIENCE).read_barrier().unwrap();
 }

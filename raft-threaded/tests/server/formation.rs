@@ -201,6 +201,47 @@ fn a_node_says_who_is_silent_and_who_has_another_list() {
     nodes.wait_until_complete(0);
 }
 
+/// Regression: all mistakes gave the same advice, to start all listed nodes, although they ran.
+#[test]
+fn a_waiting_node_names_the_address_and_the_cause_of_each_silent_one() {
+    let [one, two, three] = THREE;
+    let mut nodes = Nodes::new(None);
+    nodes.start(one);
+    nodes.start_without_list(three);
+    let expected = [
+        "waiting for nodes 2, 3 to answer; ".to_string(),
+        format!("node 2 at {}: Connection refused", nodes.address(two)),
+        format!("node 3 at {}: it runs without a list", nodes.address(three)),
+    ];
+    eventually("both causes", || {
+        let why = nodes.servers[&one].status()?.no_leader?;
+        expected.iter().all(|part| why.contains(part)).then_some(())
+    });
+}
+
+/// Regression: a restarted node heard its leader, and could not answer. It claimed to be loading.
+#[test]
+fn a_node_whose_links_work_in_one_direction_is_not_loading() {
+    let switch = Switch::default();
+    let mut nodes = Nodes::new(Some(switch.clone())).form();
+    let three = NodeId(3);
+    nodes.servers.remove(&three).unwrap().shutdown().unwrap();
+    nodes.add_once(NodeId(1), 1);
+
+    let address = nodes.address(three);
+    let mut options = server_options(&nodes.data(three), address.parse().unwrap());
+    options.node.request_timeout = options.node.election_timeout;
+    let mute = Server::start_with_transport(options, Counter::default(), |mailbox| {
+        switch.0.lock().unwrap().insert(address, mailbox);
+        Ok(Switch::default())
+    });
+    let mute = mute.unwrap();
+    eventually("the missing entry", || {
+        let troubles = mute.status()?.troubles();
+        matches!(troubles.first()?, HealthIssue::MissingEntry(_)).then_some(())
+    });
+}
+
 /// Regression: the disk of node 3 failed while the cluster was being created, and the operator took
 /// the node off the lists. The others then asked forever to start "all listed nodes", which ran.
 #[test]

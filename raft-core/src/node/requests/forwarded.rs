@@ -173,6 +173,7 @@ const fn forward_outcome(rejection: Rejection) -> ForwardOutcome {
         | Rejection::TooLarge { .. }
         | Rejection::OwnStorageFull
         | Rejection::NoQuorum
+        | Rejection::Behind(_)
         | Rejection::CommandUnknown
         | Rejection::Change(_)
         | Rejection::Transfer(_)

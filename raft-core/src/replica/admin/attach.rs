@@ -154,6 +154,7 @@ impl Attachment {
                 | Rejection::Transferring
                 | Rejection::Busy(_)
                 | Rejection::NoQuorum
+                | Rejection::Behind(_)
                 | Rejection::Change(ChangeRefusal::TooEarly)
         );
         let is_conflict = matches!(

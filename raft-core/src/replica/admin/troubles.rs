@@ -7,7 +7,7 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 use super::standing::Standing;
-use crate::action::HaltReason;
+use crate::action::{HaltReason, Lag};
 use crate::message::DiskHealth;
 use crate::node::parts::progress::ProgressState;
 use crate::node::{Status, is_loading};
@@ -93,7 +93,11 @@ impl<S: StateMachine> Replica<S> {
         let loading = if self.snapshots.has_restore_failed() {
             Some(HealthIssue::RestoreFails)
         } else {
-            let is_explained = is_hanging || self.is_wrong();
+            // After a start, a follower applies its log only once the leader has confirmed it. That
+            // never happens if its answers do not reach the leader.
+            let is_stuck =
+                self.why_behind() == Some(Lag::MissingEntries) && self.overdue_entry(now).is_some();
+            let is_explained = is_hanging || self.is_wrong() || is_stuck;
             (is_loading(&self.node) && !is_explained).then_some(HealthIssue::Loading)
         };
         let of_service = [
@@ -124,6 +128,30 @@ impl<S: StateMachine> Replica<S> {
             }
         }
         troubles
+    }
+
+    /// Returns why the state lacks entries that are known to be committed, if it does. Under load
+    /// that is usual for a moment, so use it only to explain a request that has waited too long.
+    #[must_use]
+    pub fn why_behind(&self) -> Option<Lag> {
+        let status = self.status();
+        if self.snapshots.has_restore_failed() {
+            Some(Lag::RestoreFails)
+        } else if self.transfer.ticket().is_some() {
+            Some(Lag::ReceivingSnapshot)
+        } else if status.restoring.is_some() {
+            Some(Lag::LoadingSnapshot)
+        } else if status.last_applied < status.commit_index.min(status.durable) {
+            Some(Lag::Applying)
+        } else if status.durable < status.last.index {
+            Some(Lag::Storing)
+        } else {
+            // Without a leader, no entries are to be expected.
+            status
+                .leader
+                .and(status.awaits)
+                .map(|_| Lag::MissingEntries)
+        }
     }
 
     /// Notes which entry is missing after a heartbeat. Its time starts again with any progress.

@@ -33,6 +33,15 @@ impl<S: StateMachine> Replica<S> {
         self.watchdog == Watchdog::Expired
     }
 
+    /// Returns whether the task that has the state machine has been slow, even if it does not hang.
+    pub(crate) fn is_call_slow(&self) -> bool {
+        match self.watchdog {
+            Watchdog::Off => false,
+            Watchdog::Armed(due) => due <= self.now,
+            Watchdog::Running(_) | Watchdog::Expired => true,
+        }
+    }
+
     pub(crate) fn arm_watchdog(&mut self) {
         self.watchdog = Watchdog::Armed(self.now + self.options.overdue_after());
     }

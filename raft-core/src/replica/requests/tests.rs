@@ -172,7 +172,9 @@ fn requests_waiting_for_one_entry_have_separate_deadlines() {
     assert_eq!(driver.receive(leads, append(first, id)), []);
 
     driver.now = driver.now + Span(1);
-    let late = Err(RequestError::Rejected(Rejection::NoQuorum));
+    let late = Err(RequestError::Rejected(Rejection::Behind(
+        crate::Lag::Storing,
+    )));
     assert_eq!(driver.handle(Input::Tick), [(RequestId(1), late)]);
     driver.now = driver.now + timeout;
     let lost = Err(RequestError::ReplyLost(id));

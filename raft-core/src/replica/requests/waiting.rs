@@ -6,7 +6,7 @@ use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
 
 use super::sessions::SessionRequest;
-use crate::action::{Quota, Rejection};
+use crate::action::{Lag, Quota, Rejection};
 use crate::message::DiskHealth;
 use crate::replica::{Cancellable, Output, Replica, RequestError, StateMachine};
 use crate::types::{EntryId, Index, RequestId, Time};
@@ -234,12 +234,15 @@ impl<S: StateMachine> Replica<S> {
     }
 
     fn expire_queries(&mut self, index: Index, outputs: &mut Vec<Output<S>>) {
+        // The read index is known, so the majority has answered.
+        let lag = self.why_behind().unwrap_or(Lag::MissingEntries);
+        let waits_for_call = index <= self.applied || (lag == Lag::Applying && self.is_call_slow());
         let rejection = if self.has_no_room_for(index) {
             Rejection::OwnStorageFull
-        } else if self.is_calling() && index <= self.node.status().commit_index {
+        } else if waits_for_call {
             Rejection::Busy(Quota::StateMachine)
         } else {
-            Rejection::NoQuorum
+            Rejection::Behind(lag)
         };
         self.expire_barriers(index, rejection, outputs);
         let now = self.now;

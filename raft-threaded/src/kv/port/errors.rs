@@ -22,6 +22,8 @@ pub(super) fn too_long(bytes: u64, limit: u64) -> Reply {
 
 /// The beginning of the errors for a full disk. The rest depends on the cause and the release.
 pub(super) const FULL_DISK: &str = "MISCONF the disk of";
+/// The beginning of the errors of a node whose state is behind. The cause follows.
+pub(super) const BEHIND: &str = "CLUSTERDOWN this node is behind: ";
 
 /// The errors for a write that follows a failed one in its pipeline.
 pub(super) const DOWN_BEFORE: &str =
@@ -49,6 +51,7 @@ fn explain(error: &RequestError) -> String {
             // Clients of Redis Cluster know this word: they can repeat the command.
             Rejection::NotLeader { .. }
             | Rejection::NoQuorum
+            | Rejection::Behind(_)
             | Rejection::Halted
             | Rejection::WrongState => "CLUSTERDOWN",
             Rejection::Busy(_)

@@ -13,7 +13,8 @@ use std::collections::VecDeque;
 
 use raft_core::replica::Replica;
 use raft_core::{
-    Consistency, DiskHealth, Index, Member, NodeId, Rejection, RequestId, Span, Status, Term, Time,
+    Consistency, DiskHealth, Index, Lag, Member, NodeId, Rejection, RequestId, Span, Status, Term,
+    Time,
 };
 
 use super::Requests;
@@ -110,6 +111,8 @@ pub(super) struct Timekeeper {
     leader: Option<NodeId>,
     /// Whether the leader is known, but not connected to this node.
     is_out_of_reach: bool,
+    /// Why the state is behind, while requests wait.
+    lag: Option<Lag>,
     /// Whether the state has all entries of earlier leaders.
     is_confirmed: bool,
     /// Absent while the store has no calendar, or the state is not confirmed.
@@ -198,6 +201,7 @@ impl Timekeeper {
         let is_needed = self.open_until <= now || self.wanted.is_some() || !self.held.is_empty();
         let is_distant = |leader| leader != status.identity.member && !peers.reaches(leader);
         self.is_out_of_reach = is_needed && status.leader.is_some_and(is_distant);
+        self.lag = is_needed.then(|| replica.why_behind()).flatten();
         if is_needed && refuses_requests(replica, status, now) {
             self.open_until = FOREVER;
             self.lacks_anchors = false;
@@ -446,7 +450,7 @@ impl Timekeeper {
     /// Returns the error that the replica has for a request that has waited in vain.
     fn timeout_of(&self, request: &Request<KvStore>) -> Rejection {
         if self.leader.is_some() || matches!(request, Request::Query(..)) {
-            Rejection::NoQuorum
+            self.lag.map_or(Rejection::NoQuorum, Rejection::Behind)
         } else {
             Rejection::NotLeader { leader: None }
         }

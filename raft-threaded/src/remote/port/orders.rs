@@ -100,6 +100,7 @@ pub(super) const fn failure(error: &ClientError) -> Failure {
         | Rejection::StorageFull
         | Rejection::OwnStorageFull
         | Rejection::NoQuorum
+        | Rejection::Behind(_)
         | Rejection::Halted
         | Rejection::Transferring
         | Rejection::CommandUnknown

@@ -32,7 +32,7 @@ use std::sync::Arc;
 use mio::Token;
 use raft_core::replica::{Replica, RequestError};
 use raft_core::{
-    Configuration, Consistency, DiskHealth, Index, Member, Rejection, RequestId, Span, Time,
+    Configuration, Consistency, DiskHealth, Index, Lag, Member, Rejection, RequestId, Span, Time,
 };
 
 use self::admission::Admission;
@@ -76,6 +76,8 @@ pub(super) struct View<'a> {
     clock: Span,
     /// The age of the state, if it is known.
     age: Option<Span>,
+    /// Why the state is behind, if it is.
+    lag: Option<Lag>,
     is_wrong: bool,
     own: Member,
     leader: Option<Member>,
@@ -98,6 +100,7 @@ impl<'a> View<'a> {
             applied: status.last_applied,
             clock: replica.unchecked_machine().clock_at(replica.clock(now)),
             age: replica.staleness(now),
+            lag: replica.why_behind(),
             is_wrong: replica.is_wrong(),
             own: status.identity.member,
             leader: status.leader,
@@ -168,6 +171,8 @@ pub(super) struct Programs {
     hold: Hold,
     /// The leader as of the last turn with programs.
     leader: Option<Member>,
+    /// Why the state was behind in that turn, if it was.
+    lag: Option<Lag>,
     /// The clients with answers of the leader that wait until this node has applied their entries.
     catching_up: BTreeSet<Origin>,
     /// No program's time is over before this.
@@ -382,6 +387,7 @@ impl Programs {
 
     /// Moves programs on as far as they can go with this state of the replica.
     pub(super) fn settled(&mut self, view: &View<'_>, peers: &mut dyn Peers) {
+        self.lag = view.lag;
         self.follow_leader(view);
         self.return_waiting(view);
         if let Some(proposed) = self.ended_since.take() {
@@ -479,7 +485,10 @@ impl Programs {
                 Stage::Proposed | Stage::Forwarded(_) => {
                     self.fail_claimed(origin, &refuse(&RequestError::Unknown.into()))
                 }
-                Stage::Confirming => self.fail_claimed(origin, &no_quorum()),
+                Stage::Confirming => {
+                    let cause = self.lag.map_or(Rejection::NoQuorum, Rejection::Behind);
+                    self.fail_claimed(origin, &refuse(&cause.into()));
+                }
                 Stage::Unrouted | Stage::Ready(_) | Stage::Running => {
                     if let Stage::Ready(queue) = stage {
                         self.ready.remove(&(queue, number));

@@ -10,7 +10,7 @@ use raft_core::{EntryId, Quota, Rejection};
 
 use super::{BUSY_CONTENDED, BUSY_WAITING};
 use crate::kv::port::connection::logged_reads::Effect;
-use crate::kv::port::errors::{BUSY_BEFORE, DOWN_BEFORE, FULL_DISK, refusal};
+use crate::kv::port::errors::{BEHIND, BUSY_BEFORE, DOWN_BEFORE, FULL_DISK, refusal};
 use crate::kv::port::quota::Shortage;
 use crate::kv::resp::Reply;
 use crate::types::error::ClientError;
@@ -76,6 +76,7 @@ fn is_refusal(error: &str) -> bool {
     Shortage::ALL.map(Shortage::error).contains(&error)
         || [BUSY_WAITING, BUSY_CONTENDED, BUSY_BEFORE, DOWN_BEFORE].contains(&error)
         || error.starts_with(FULL_DISK)
+        || error.starts_with(BEHIND)
         || REFUSALS_OF_REPLICA
             .iter()
             .any(|refusal| refusal == without_index(error))
@@ -95,6 +96,7 @@ mod tests {
     fn errors_of_the_cluster_are_refusals() {
         for reply in [
             refuse(&Rejection::NoQuorum.into()),
+            refuse(&Rejection::Behind(raft_core::Lag::Applying).into()),
             refuse(&Rejection::OwnStorageFull.into()),
             refuse(&ClientError::Overloaded),
             refuse(&RequestError::Superseded(entry_id(3, 17)).into()),

@@ -111,6 +111,7 @@ impl Leader {
             self.front
                 .take_requests(&mut self.ids, store, &no_status, &mut requests);
             let view = View {
+                lag: None,
                 now: clock::now(),
                 store: &self.store,
                 applied: Index(self.applied),

@@ -99,6 +99,7 @@ impl Node {
 
     fn settle(&mut self) {
         let view = View {
+            lag: None,
             now: self.now,
             store: &self.store,
             applied: Index(self.applied),
