@@ -76,6 +76,10 @@ pub struct Options {
     /// between one and two times as long, at random. A leader steps down after the same time without a response from a
     /// majority.
     ///
+    /// On slow disks and long links, the waits for votes and for a new leader's majority grow by
+    /// themselves: to twice the time that late votes have taken, and at most 16-fold. The wait of a
+    /// follower for its leader never grows, and neither do leases.
+    ///
     /// Other options depend on it, so change it with [`Options::set_election_timeout`].
     ///
     /// In the driver's unit; default 250 ms; at least twice `heartbeat_interval`.

@@ -1,7 +1,7 @@
 //! Leader election: randomised timeouts (§5.2), the voting restriction of §5.4.1, pre-vote
 //! (dissertation §9.6), and leaders that have lost contact with their majority (dissertation §6.2).
 //!
-//! Read first: Figure 2, "RequestVote RPC".
+//! Read first: Figure 2, "RequestVote RPC". `parts/vote_wait.rs` adapts the timers to slow voters.
 //!
 //! Invariant: one vote per term, durable before the reply is sent (S1). A candidate requests votes,
 //! and counts its own, only once its vote for itself is durable (S2).
@@ -103,7 +103,12 @@ impl Node {
         let term = self.hard_state.term;
         let chance = jitter(seed, self.identity, term, self.attempt, shortest);
         self.timeout = Span(shortest.0 + chance.0);
-        self.now + self.timeout
+        self.election_deadline()
+    }
+
+    /// Returns the end of an election timeout that begins now. It is longer after late ballots.
+    fn election_deadline(&self) -> Time {
+        self.now + self.cold.vote_wait.stretch().of(self.timeout)
     }
 
     /// Returns whether this node must not help to replace the current leader, because of a promise
@@ -145,10 +150,8 @@ impl Node {
     pub(super) fn on_election_timeout(&mut self, is_allowed: bool) {
         if Candidacy::of(self) == Candidacy::StoresVote {
             // The vote is still being written. The requests for votes leave once it is durable.
-            let deadline = self.draw_election_deadline();
-            if let Some(campaign) = self.role.campaign_mut() {
-                campaign.deadline = deadline;
-            }
+            self.draw_election_deadline();
+            self.restart_campaign_timer();
             return;
         }
         self.note_leader_lost(self.reason_for(LeaderLoss::ElectionTimeout));
@@ -182,6 +185,8 @@ impl Node {
             added: Index(0),
             counter: self.attempt,
         };
+        let vote_wait = &mut self.cold.make_mut().vote_wait;
+        vote_wait.note_campaign(session.counter, self.now);
         let founders = self.versions_to_found().map(|own| match &*self.role {
             // Answers to the pre-vote count, too: the election ends with the first majority.
             Role::PreCandidate(pre_vote) => own.shared_with(pre_vote.founders.unwrap_or(own)),
@@ -206,6 +211,7 @@ impl Node {
         let Some(term) = self.next_term() else {
             return;
         };
+        self.cold.make_mut().vote_wait.begin_attempt();
         let mut campaign = self.new_campaign(term, Cause::Timeout);
         let session = campaign.session;
         if self.log.configuration().is_voter(self.me()) {
@@ -270,8 +276,32 @@ impl Node {
             && self.hard_state.voted_for == Some(me)
             && let Some(campaign) = self.role.campaign_mut()
         {
+            let is_new = campaign.ballots.get(me).is_none();
+            let session = campaign.session;
             *campaign.ballots.get_or_insert(me, true) = true;
+            if is_new {
+                // The requests for votes leave only now, and other disks may be as slow as ours.
+                self.measure_ballot(session);
+                self.restart_campaign_timer();
+            }
             self.count_ballots();
+        }
+    }
+
+    /// Records the delay of a ballot with this session.
+    #[cold]
+    fn measure_ballot(&mut self, session: Session) {
+        let timeout = self.options.election_timeout;
+        if let Some(cold) = self.cold.existing_mut() {
+            cold.vote_wait
+                .note_ballot(session.counter, self.now, timeout);
+        }
+    }
+
+    fn restart_campaign_timer(&mut self) {
+        let deadline = self.election_deadline();
+        if let Some(campaign) = self.role.campaign_mut() {
+            campaign.deadline = deadline;
         }
     }
 
@@ -304,13 +334,19 @@ impl Node {
     #[cold]
     pub(super) fn on_request_pre_vote(&mut self, envelope: &Envelope, last: EntryId) {
         // While an earlier vote or term waits for a disk that is full or stalls, the next one
-        // would, too. The election would only use up a term.
-        let can_store_vote =
-            self.persistence.hard_state_is_durable() || self.disk_health() == DiskHealth::Healthy;
+        // would, too. The election would only use up a term. And on any disk, a later term would
+        // discard a vote that is being written: its candidate would never learn to wait for it.
+        let can_store_vote = self.persistence.hard_state_is_durable()
+            || (self.disk_health() == DiskHealth::Healthy && self.hard_state.voted_for.is_none());
         let may_drop_entries = self.unstored_entries().kept_for_vote(last).is_some();
+        // On long links, most pre-votes cross. If both were granted, the vote would be split.
+        let timeout = self.options.election_timeout;
+        let goes_first =
+            self.outranks(envelope) && self.cold.vote_wait.awaits_late_ballots(self.now, timeout);
         // Predict the checks of `on_request_vote`, so that a node which cannot win raises no term.
         let granted = envelope.session.term > self.hard_state.term
             && can_store_vote
+            && !goes_first
             && self
                 .cold
                 .rollback
@@ -369,8 +405,9 @@ impl Node {
         }
         // Give the candidate time to win. Only a granted vote restarts the timer, so that a
         // candidate with a stale log cannot keep better ones from campaigning (S20).
+        let deadline = self.election_deadline();
         if let Some(follower) = self.role.as_follower_mut() {
-            follower.deadline = self.now + self.timeout;
+            follower.deadline = deadline;
         }
         // The vote must be durable first, or we could vote again in this term after a crash (S1).
         self.send_when_durable(candidate, session, Body::VoteReply { granted: true });
@@ -414,7 +451,7 @@ impl Node {
         is_eligible && self.log.is_up_to_date(last)
     }
 
-    /// Counts a ballot. Late replies, which belong to an earlier campaign, are ignored (S17).
+    /// Counts a ballot. One that belongs to an earlier campaign is only measured (S17).
     #[cold]
     pub(super) fn on_ballot(&mut self, envelope: &Envelope, granted: bool) {
         let voter = envelope.from.member;
@@ -422,6 +459,7 @@ impl Node {
         if !self.log.configuration().is_voter(voter) {
             return;
         }
+        self.measure_ballot(envelope.session);
         let fits_role = matches!(
             (&*self.role, &envelope.body),
             (Role::PreCandidate(_), Body::PreVoteReply { .. })

@@ -241,6 +241,7 @@ impl Node {
             }
             return false;
         }
+        self.cold.make_mut().vote_wait.finish();
         self.become_follower(term, Some(sender));
         // Draw a new timeout for each leader. A node that never campaigns would otherwise keep one
         // draw forever, possibly the longest.

@@ -140,7 +140,7 @@ pub struct Node {
     /// Latest boot number seen of each member. Other nodes are not recorded, so that memory stays
     /// bounded.
     boots: ByMember<Boot>,
-    /// The jittered election timeout in use.
+    /// The jittered election timeout in use, before late ballots lengthen it.
     timeout: Span,
     hard_state: CurrentHardState,
     /// Bounds on the age of the applied state.
@@ -405,6 +405,7 @@ impl Node {
             peers: &leader.peers,
             noop: leader.noop,
             elected: leader.elected,
+            contact_stretch: leader.contact_stretch,
             rounds: &leader.rounds,
             heartbeat_commits: leader.heartbeat_commits,
         })

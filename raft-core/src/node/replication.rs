@@ -17,6 +17,7 @@ use crate::node::parts::by_member::ByMember;
 use crate::node::parts::leader_view::HeartbeatCommits;
 use crate::node::parts::progress::{Progress, ProgressState};
 use crate::node::parts::raft_log::RaftLog;
+use crate::node::parts::vote_wait::Stretch;
 use crate::quorum;
 use crate::types::{EntryId, Index, Member, Round, Span};
 
@@ -85,6 +86,7 @@ impl Node {
             self.drop_leader(self.reason_for(LeaderLoss::NoMajority));
             return;
         }
+        self.end_contact_stretch();
         // A majority may answer heartbeats and still store nothing, because its disks are full or
         // our appends get lost. Our heartbeats would then prevent the election that could help.
         if self.step_down_if_stuck() {
@@ -107,6 +109,23 @@ impl Node {
         // lost.
         self.ask_versions();
         self.send_timeout_now();
+    }
+
+    /// Returns how long this node waits for the answer of a peer.
+    pub(super) fn contact_timeout(&self) -> Span {
+        let view = self.leader_view();
+        view.map_or(self.options.election_timeout, |view| view.contact_timeout())
+    }
+
+    /// Returns to the configured timeout once a majority answers within it.
+    fn end_contact_stretch(&mut self) {
+        let view = self.leader_view();
+        if view
+            .is_some_and(|view| view.contact_stretch != Stretch::NONE && view.has_prompt_majority())
+            && let Some(leader) = self.role.as_leader_mut()
+        {
+            leader.contact_stretch = Stretch::NONE;
+        }
     }
 
     /// Sends the round of the timer. Only these rounds detect lost appends, because there may be
@@ -141,6 +160,7 @@ impl Node {
     /// majority has replied. Without a `pace`, every peer gets it.
     pub(super) fn send_heartbeats(&mut self, pace: Option<PacedRound>) -> Round {
         let commit = self.log.commit_index;
+        let contact_timeout = self.contact_timeout();
         let promise = self
             .leader_view()
             .map_or(Span(0), |view| view.wanted_promise());
@@ -151,9 +171,7 @@ impl Node {
         let round = leader.round;
         let read_index = commit.max(leader.noop);
         leader.reads.begin(round, read_index);
-        leader
-            .rounds
-            .begin(round, self.now, self.options.election_timeout);
+        leader.rounds.begin(round, self.now, contact_timeout);
         let mut peers = core::mem::take(&mut leader.peers);
         for (member, peer) in peers.iter_mut() {
             if pace.is_none_or(|pace| pace.admits(peer, round))

@@ -116,6 +116,7 @@ fn a_new_voter_is_given_up_after_too_many_slow_rounds() {
     let slow = Span(options.election_timeout.0 + 1);
     subject.now = subject.now + slow;
     assert_eq!(outcomes(&subject.matched_since(4, 2, 2)), []);
+    subject.matched(2, 3);
     subject.propose(2);
     subject.now = subject.now + slow;
     assert!(subject.node.status().configuration.contains(member(4)));
@@ -143,6 +144,7 @@ fn a_snapshot_gives_a_new_voter_one_more_round() {
     let slow = Span(options.election_timeout.0 + 1);
     subject.now = subject.now + slow;
     assert_eq!(outcomes(&subject.matched_since(4, 2, 2)), []);
+    subject.matched(2, 3);
     subject.now = subject.now + slow;
     assert!(subject.node.status().configuration.contains(member(4)));
     assert_eq!(outcomes(&subject.matched_since(4, 2, 3)), []);

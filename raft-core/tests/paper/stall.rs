@@ -365,19 +365,31 @@ fn grants_pre_vote(subject: &mut Subject, term: u64) -> bool {
 
 /// Regression: two of three disks were full. The third node won each pre-vote and no election, so terms rose without end.
 #[test]
-fn a_voter_whose_last_vote_waits_for_space_grants_no_pre_vote() {
+fn a_voter_whose_last_term_waits_for_space_grants_no_pre_vote() {
     let mut subject = subject(3);
     subject.settle(Input::Tick);
     subject.step(Input::StorageFull);
     assert!(grants_pre_vote(&mut subject, 1), "nothing waits yet");
-    let voted = subject.receive(2, 1, session(1), request_vote(id(0, 0)));
+    let adopted = subject.receive(2, 1, session(1), Body::StaleTerm);
     assert!(!grants_pre_vote(&mut subject, 2));
     subject.step(Input::StorageAvailable);
     assert!(grants_pre_vote(&mut subject, 2), "the write may be quick");
     subject.step(Input::StorageFull);
     assert!(!grants_pre_vote(&mut subject, 2));
-    subject.persisted(&voted);
+    subject.persisted(&adopted);
     assert!(grants_pre_vote(&mut subject, 2), "there was space for it");
+}
+
+/// Regression: a candidate's next term discarded each vote of a slow disk before it was sent.
+#[test]
+fn a_voter_grants_no_pre_vote_until_its_last_vote_is_durable() {
+    let mut subject = subject(3);
+    let voted = subject.receive(2, 1, session(1), request_vote(id(0, 0)));
+    assert!(!grants_pre_vote(&mut subject, 2));
+    subject.step(Input::StorageFull);
+    assert!(!grants_pre_vote(&mut subject, 2));
+    subject.persisted(&voted);
+    assert!(grants_pre_vote(&mut subject, 2));
 }
 
 /// The others may have space. If they have not, the cluster still gets a leader, for reads.

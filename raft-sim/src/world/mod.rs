@@ -30,6 +30,8 @@ mod server;
 mod sessions;
 mod setup;
 mod shared_log;
+#[cfg(test)]
+mod slow_clusters;
 mod snapshot_lane;
 mod state;
 mod state_costs;

@@ -120,6 +120,7 @@ impl Node {
         otherwise: Otherwise,
         cause: TransferCause,
     ) {
+        let deadline = self.now + self.contact_timeout();
         let leader = self.role.as_leader_mut();
         let Some(leader) = leader.filter(|leader| leader.transfer.is_none()) else {
             let refusal = TransferRefusal::InProgress;
@@ -129,7 +130,7 @@ impl Node {
         leader.transfer = Some(Box::new(Transfer {
             to,
             asker,
-            deadline: self.now + self.options.election_timeout,
+            deadline,
             otherwise,
             notified: false,
             cause,

@@ -39,7 +39,7 @@ impl Node {
         if !self.can_agree_unasked(at) {
             return;
         }
-        let timeout = self.options.election_timeout;
+        let timeout = self.contact_timeout();
         let work = self.cold.make_mut().upgrade.make_leader_work();
         work.automatic_survey = Some(Survey::new(0, self.now, timeout));
         work.next_survey = self.now + timeout.times(AUTOMATIC_TIMEOUTS);
@@ -164,7 +164,7 @@ impl Node {
 
     fn begin_survey(&mut self, asker: Option<Ticket>, commands: u32) {
         self.end_automatic_survey();
-        let survey = Survey::new(commands, self.now, self.options.election_timeout);
+        let survey = Survey::new(commands, self.now, self.contact_timeout());
         self.set_change(asker, Stage::Survey(survey));
         self.ask_versions();
     }

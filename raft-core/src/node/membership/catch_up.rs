@@ -40,6 +40,8 @@ struct CatchUpRound {
     began: Time,
     /// The end of the leader's log when the round began.
     target: Index,
+    /// For how long the round has seen its target uncommitted.
+    voters_took: Span,
     /// Last index that the member had at the latest check, and the time of its latest progress in
     /// the log or in a snapshot.
     matched: Index,
@@ -63,10 +65,16 @@ impl CatchUpRound {
         }
     }
 
-    /// Records the member's progress while the log ends at `last`. A round that takes no longer
-    /// than an election timeout leaves so few entries that the member does not delay commits once
-    /// it votes.
-    fn observe(&mut self, now: Time, peer: &Progress, last: Index, short: Span) {
+    /// Records the member's progress. A round that takes no longer than an election timeout leaves
+    /// so few entries that the member does not delay commits once it votes.
+    ///
+    /// If the voters are slow themselves, the member gets twice their time in addition: on equal
+    /// disks, its write may wait for two syncs, and theirs for one.
+    fn observe(&mut self, view: LeaderView<'_>, peer: &Progress) {
+        let now = view.now;
+        if view.log.commit_index < self.target {
+            self.voters_took = now - self.began;
+        }
         let matched = peer.match_index;
         if matched > self.matched {
             self.matched = matched;
@@ -79,10 +87,12 @@ impl CatchUpRound {
             self.filled = true;
         }
         if !self.done && matched >= self.target {
-            self.done = now - self.began <= short;
+            self.done =
+                now <= self.began + view.options.election_timeout + self.voters_took.times(2);
             self.number = self.number.saturating_add(1);
             self.began = now;
-            self.target = last;
+            self.target = view.log.last().index;
+            self.voters_took = Span(0);
         }
     }
 
@@ -139,10 +149,9 @@ impl CatchUp {
         own_disk: DiskHealth,
         own_readiness: Readiness,
     ) -> ProbeOutcome {
-        let last = view.log.last().index;
         for (member, round) in &mut self.rounds {
             if let Some(peer) = view.peer(*member) {
-                round.observe(view.now, peer, last, view.options.election_timeout);
+                round.observe(view, peer);
             }
         }
         if !self.rounds.values().all(|round| round.done) {

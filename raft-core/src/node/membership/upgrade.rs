@@ -284,11 +284,11 @@ pub(super) enum SurveyOutcome {
 }
 
 impl Survey {
-    pub(super) fn new(commands: u32, now: Time, election_timeout: Span) -> Self {
+    pub(super) fn new(commands: u32, now: Time, contact_timeout: Span) -> Self {
         Self {
             commands,
             answers: VecMap::new(),
-            until: now + election_timeout.times(WAIT_TIMEOUTS),
+            until: now + contact_timeout.times(WAIT_TIMEOUTS),
         }
     }
 

@@ -11,9 +11,10 @@ use crate::node::parts::by_member::ByMember;
 use crate::node::parts::lease_promise::Rounds;
 use crate::node::parts::progress::Progress;
 use crate::node::parts::raft_log::RaftLog;
+use crate::node::parts::vote_wait::Stretch;
 use crate::options::Options;
 use crate::quorum::Tally;
-use crate::types::{Index, Member, Term, Time};
+use crate::types::{Index, Member, Span, Term, Time};
 
 /// The commit indexes at the last two regular heartbeats.
 #[derive(Clone, Copy, Debug, Default, Hash, Serialize, Deserialize)]
@@ -34,6 +35,7 @@ pub(crate) struct LeaderView<'a> {
     /// The first entry of this leadership.
     pub(crate) noop: Index,
     pub(crate) elected: Time,
+    pub(crate) contact_stretch: Stretch,
     pub(crate) rounds: &'a Rounds,
     pub(crate) heartbeat_commits: HeartbeatCommits,
 }
@@ -90,13 +92,25 @@ impl<'a> LeaderView<'a> {
         is_majority(self.log.configuration(), counts)
     }
 
+    /// Returns how long the leader waits for an answer: an election timeout, or longer while a
+    /// majority answers late.
+    pub(crate) fn contact_timeout(&self) -> Span {
+        self.contact_stretch.of(self.options.election_timeout)
+    }
+
+    /// Returns whether a majority has answered a round that began within the last election timeout.
+    pub(crate) fn has_prompt_majority(&self) -> bool {
+        let is_recent = |begun| self.now <= begun + self.options.election_timeout;
+        self.is_majority_with_leader(|peer| peer.confirmed.is_some_and(is_recent))
+    }
+
     /// Returns whether the leader received messages from less than a majority within the last
-    /// election timeout. Another node may lead by then (dissertation §6.2).
+    /// contact timeout. Another node may lead by then (dissertation §6.2).
     ///
     /// Other implementations call this rule CheckQuorum.
     pub(crate) fn has_lost_majority(&self) -> bool {
         let heard = self.of_majority(self.now, |peer| peer.contact(self.now));
-        heard.is_none_or(|heard| heard + self.options.election_timeout < self.now)
+        heard.is_none_or(|heard| heard + self.contact_timeout() < self.now)
     }
 }
 

@@ -22,3 +22,4 @@ pub(crate) mod read_queue;
 pub(crate) mod reserved;
 pub(crate) mod short_queue;
 pub(crate) mod spare_envelopes;
+pub(crate) mod vote_wait;

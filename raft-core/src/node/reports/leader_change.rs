@@ -178,11 +178,11 @@ impl Node {
     }
 }
 
-/// Returns the voters that a leader has not heard for longer than an election timeout.
+/// Returns the voters that a leader has not heard for longer than its contact timeout.
 fn silent_voters(view: LeaderView<'_>) -> Box<[NodeId]> {
     let is_silent = |member: &Member| {
         view.peer(*member)
-            .is_none_or(|peer| peer.contact(view.now) + view.options.election_timeout < view.now)
+            .is_none_or(|peer| peer.contact(view.now) + view.contact_timeout() < view.now)
     };
     let voters = view.log.voters_except(view.me).into_iter();
     voters.filter(is_silent).map(|member| member.node).collect()

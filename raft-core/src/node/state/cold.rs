@@ -15,6 +15,7 @@ use crate::node::membership::joining::Joining;
 use crate::node::membership::upgrade::Upgrade;
 use crate::node::parts::lazy_box::Initial;
 use crate::node::parts::proposal_queue::ProposalQueue;
+use crate::node::parts::vote_wait::VoteWait;
 use crate::node::reports::status::ReportedRole;
 use crate::node::requests::incoming::Incoming;
 use crate::node::requests::numbers::Numbers;
@@ -38,6 +39,7 @@ pub(in crate::node) struct ColdState {
     /// Requests that wait for a leader, and messages to one that have no reply yet.
     pub(in crate::node) outgoing: Outgoing,
     pub(in crate::node) vacancy: Vacancy,
+    pub(in crate::node) vote_wait: VoteWait,
     /// Pending reads of the log on disk, for a peer or for `Apply`.
     pub(in crate::node) log_reads: VecMap<ReadTicket, LogRead>,
     /// The pending read for `Apply`.
@@ -71,6 +73,7 @@ impl ColdState {
             table: Table::new(),
             outgoing: Outgoing::new(),
             vacancy: Vacancy::NONE,
+            vote_wait: VoteWait::NONE,
             log_reads: VecMap::new(),
             reading: None,
             restores: Restores::NONE,
@@ -119,6 +122,8 @@ impl ColdState {
             // Each of its requests is open in `table`, or needs no outcome any more.
             outgoing: _,
             vacancy,
+            // It is not hashed, so only `free_boxes` looks at it.
+            vote_wait: _,
             log_reads,
             // That read is also in `log_reads`.
             reading: _,
@@ -250,7 +255,8 @@ impl Node {
         // The next table would use the numbers of tickets again. A leader may still have some, even
         // of closed requests.
         let has_tickets = matches!(&*self.role, Role::Leader(leader) if leader.has_tickets());
-        self.cold.free_if(|cold| !has_tickets && cold.is_empty(now));
+        self.cold
+            .free_if(|cold| !has_tickets && cold.is_empty(now) && cold.vote_wait.is_unused());
         self.diagnostics
             .free_if(|diagnostics| diagnostics.expire(now));
     }

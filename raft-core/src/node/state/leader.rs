@@ -22,6 +22,7 @@ use crate::node::parts::progress::Progress;
 use crate::node::parts::raft_log::RaftLog;
 use crate::node::parts::read_queue::ReadQueue;
 use crate::node::parts::spare_envelopes::SpareEnvelopes;
+use crate::node::parts::vote_wait::Stretch;
 use crate::node::requests::incoming::HeldForwards;
 use crate::node::requests::staleness::LogAtRound;
 use crate::node::requests::table::Ticket;
@@ -40,6 +41,8 @@ pub(in crate::node) struct Leader {
     pub(in crate::node) has_only_voters: bool,
     /// Whether the disks of too many voters are full, apart from this leader's own.
     pub(in crate::node) lacks_space: bool,
+    /// Lengthens the waits for answers after a slow election, until a majority answers in time.
+    pub(in crate::node) contact_stretch: Stretch,
     /// Never, while claims replace the heartbeats.
     pub(in crate::node) heartbeat_due: Time,
     /// First entry of this leadership. Until it is committed, the leader may not know which earlier

@@ -174,6 +174,8 @@ impl Node {
             self.options.heartbeat_interval,
             self.log.last().index.next(),
         );
+        // The first answers to its heartbeats may take as long as its ballots did.
+        leader.contact_stretch = self.cold.make_mut().vote_wait.finish();
         leader.change = Change::inherited(self.log.configuration());
         self.change_role(Role::Leader(Box::new(leader)));
         if let Some(cold) = self.cold.existing_mut() {

@@ -268,7 +268,8 @@ impl Host {
             Cause::Message(_) => parcel.and_then(|parcel| self.receive(parcel, &mut said)),
             Cause::Ticked => tick(self.node.next_deadline().unwrap_or(before)),
             Cause::Waited => tick(Time(self.node.next_deadline().unwrap_or(before).0 - 1)),
-            Cause::Deserted => tick(Time(before.0 + 2 * ELECTION_TIMEOUT.0)),
+            // After a slow election, a leader waits for up to 16 election timeouts.
+            Cause::Deserted => tick(before + ELECTION_TIMEOUT.times(17)),
             Cause::Written => self.write(&mut said),
             Cause::Asked(wish) => wish.input(&self.node),
         };

@@ -16,7 +16,7 @@ pub(super) const NODES_MAX: u8 = 5;
 pub(super) const EPOCH: Time = Time(1 << 60);
 const TIMES: std::ops::Range<u64> = 1 << 59..1 << 62;
 /// A heartbeat interval is one unit, so no number of heartbeats comes close to this.
-pub(super) const ELECTION_TIMEOUT: Span = Span(1 << 50);
+pub(super) const ELECTION_TIMEOUT: Span = Span(1 << 46);
 /// Range of randomized election timeouts. The random part is ignored: the explorer decides when a timer expires.
 const TIMEOUTS: std::ops::Range<u64> = ELECTION_TIMEOUT.0..2 * ELECTION_TIMEOUT.0;
 /// Distances of time below this are a number of heartbeats; those above include an election timeout.
