@@ -185,7 +185,7 @@ impl Node {
             added: Index(0),
             counter: self.attempt,
         };
-        let vote_wait = &mut self.cold.make_mut().vote_wait;
+        let vote_wait = self.cold.make_mut().vote_wait.make_mut();
         vote_wait.note_campaign(session.counter, self.now);
         let founders = self.versions_to_found().map(|own| match &*self.role {
             // Answers to the pre-vote count, too: the election ends with the first majority.
@@ -211,7 +211,7 @@ impl Node {
         let Some(term) = self.next_term() else {
             return;
         };
-        self.cold.make_mut().vote_wait.begin_attempt();
+        self.cold.make_mut().vote_wait.make_mut().begin_attempt();
         let mut campaign = self.new_campaign(term, Cause::Timeout);
         let session = campaign.session;
         if self.log.configuration().is_voter(self.me()) {
@@ -292,9 +292,10 @@ impl Node {
     #[cold]
     fn measure_ballot(&mut self, session: Session) {
         let timeout = self.options.election_timeout;
-        if let Some(cold) = self.cold.existing_mut() {
-            cold.vote_wait
-                .note_ballot(session.counter, self.now, timeout);
+        if let Some(cold) = self.cold.existing_mut()
+            && let Some(vote_wait) = cold.vote_wait.existing_mut()
+        {
+            vote_wait.note_ballot(session.counter, self.now, timeout);
         }
     }
 

@@ -241,7 +241,8 @@ impl Node {
             }
             return false;
         }
-        self.cold.make_mut().vote_wait.finish();
+        // A follower gets no ballots, so it could not tell when they are quick again.
+        self.cold.make_mut().vote_wait = LazyBox::new();
         self.become_follower(term, Some(sender));
         // Draw a new timeout for each leader. A node that never campaigns would otherwise keep one
         // draw forever, possibly the longest.

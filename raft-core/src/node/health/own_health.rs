@@ -4,6 +4,7 @@
 //! Invariant: every pause ends, so a cluster gets a leader even if all of its nodes have had
 //! trouble.
 
+use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
@@ -50,7 +51,7 @@ pub(crate) struct OwnHealth {
     /// Whether a call of the state machine does not return.
     machine_hangs: bool,
     /// The other members whose states are known to be wrong. They may have forgotten it.
-    wrong_peers: Vec<Member>,
+    wrong_peers: Option<Box<[Member]>>,
     abstention: Abstention,
 }
 
@@ -85,7 +86,7 @@ impl OwnHealth {
         unapplied: None,
         is_wrong: false,
         machine_hangs: false,
-        wrong_peers: Vec::new(),
+        wrong_peers: None,
         abstention: Abstention::NONE,
     };
 
@@ -109,7 +110,7 @@ impl OwnHealth {
             && unapplied.is_none()
             && !is_wrong
             && !machine_hangs
-            && wrong_peers.is_empty()
+            && wrong_peers.is_none()
             && abstention.until <= now
     }
 
@@ -125,7 +126,7 @@ impl OwnHealth {
 
     /// Returns the peers that get no leadership from this node, and serve no snapshots for it.
     pub(crate) fn wrong_peers(&self) -> &[Member] {
-        &self.wrong_peers
+        self.wrong_peers.as_deref().unwrap_or_default()
     }
 
     pub(super) const fn set_wrong(&mut self, is_wrong: bool) {
@@ -137,7 +138,7 @@ impl OwnHealth {
     }
 
     pub(in crate::node) fn set_wrong_peers(&mut self, peers: Vec<Member>) {
-        self.wrong_peers = peers;
+        self.wrong_peers = (!peers.is_empty()).then(|| peers.into());
     }
 
     /// Watches one unapplied entry at a time. Returns whether the state machine keeps up: it has

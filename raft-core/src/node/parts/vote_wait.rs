@@ -16,6 +16,7 @@ use core::hash::{Hash, Hasher};
 
 use serde::{Deserialize, Serialize};
 
+use crate::node::parts::lazy_box::Initial;
 use crate::types::{Span, Time};
 
 /// The longest wait, in election timeouts.
@@ -78,18 +79,15 @@ impl Hash for VoteWait {
     fn hash<H: Hasher>(&self, _state: &mut H) {}
 }
 
-impl VoteWait {
-    pub(crate) const NONE: Self = Self {
+impl Initial for VoteWait {
+    const INITIAL: &'static Self = &Self {
         campaigns: VecDeque::new(),
         latest: Stretch::NONE,
         previous: Stretch::NONE,
     };
+}
 
-    /// Returns whether no ballot is expected.
-    pub(crate) fn is_unused(&self) -> bool {
-        self.campaigns.is_empty()
-    }
-
+impl VoteWait {
     pub(crate) fn stretch(&self) -> Stretch {
         self.latest.max(self.previous)
     }
@@ -121,12 +119,6 @@ impl VoteWait {
         let is_under_way = |begun: &Begun| now < begun.at + delay;
         self.stretch() > Stretch::NONE && self.campaigns.back().is_some_and(is_under_way)
     }
-
-    /// Forgets everything, because a leader is known, and returns the last factor. A follower gets
-    /// no ballots, so it could not tell when they are quick again.
-    pub(crate) fn finish(&mut self) -> Stretch {
-        core::mem::replace(self, Self::NONE).stretch()
-    }
 }
 
 #[cfg(test)]
@@ -137,7 +129,7 @@ mod tests {
 
     /// Returns a node that has begun the attempts 1 to `last`, one in each timeout.
     fn unanswered(last: u64) -> VoteWait {
-        let mut wait = VoteWait::NONE;
+        let mut wait = VoteWait::INITIAL.clone();
         for counter in 1..=last {
             wait.begin_attempt();
             wait.note_campaign(counter, Time(counter * TIMEOUT.0));

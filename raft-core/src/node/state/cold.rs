@@ -13,7 +13,7 @@ use crate::node::membership::departures::ReportedRemoval;
 use crate::node::membership::identity::{Emptying, Solo};
 use crate::node::membership::joining::Joining;
 use crate::node::membership::upgrade::Upgrade;
-use crate::node::parts::lazy_box::Initial;
+use crate::node::parts::lazy_box::{Initial, LazyBox};
 use crate::node::parts::proposal_queue::ProposalQueue;
 use crate::node::parts::vote_wait::VoteWait;
 use crate::node::reports::status::ReportedRole;
@@ -39,7 +39,7 @@ pub(in crate::node) struct ColdState {
     /// Requests that wait for a leader, and messages to one that have no reply yet.
     pub(in crate::node) outgoing: Outgoing,
     pub(in crate::node) vacancy: Vacancy,
-    pub(in crate::node) vote_wait: VoteWait,
+    pub(in crate::node) vote_wait: LazyBox<VoteWait>,
     /// Pending reads of the log on disk, for a peer or for `Apply`.
     pub(in crate::node) log_reads: VecMap<ReadTicket, LogRead>,
     /// The pending read for `Apply`.
@@ -73,7 +73,7 @@ impl ColdState {
             table: Table::new(),
             outgoing: Outgoing::new(),
             vacancy: Vacancy::NONE,
-            vote_wait: VoteWait::NONE,
+            vote_wait: LazyBox::new(),
             log_reads: VecMap::new(),
             reading: None,
             restores: Restores::NONE,
@@ -122,7 +122,7 @@ impl ColdState {
             // Each of its requests is open in `table`, or needs no outcome any more.
             outgoing: _,
             vacancy,
-            // It is not hashed, so only `free_boxes` looks at it.
+            // Its content is not hashed, so only `free_boxes` looks at it.
             vote_wait: _,
             log_reads,
             // That read is also in `log_reads`.
@@ -255,8 +255,9 @@ impl Node {
         // The next table would use the numbers of tickets again. A leader may still have some, even
         // of closed requests.
         let has_tickets = matches!(&*self.role, Role::Leader(leader) if leader.has_tickets());
-        self.cold
-            .free_if(|cold| !has_tickets && cold.is_empty(now) && cold.vote_wait.is_unused());
+        self.cold.free_if(|cold| {
+            !has_tickets && cold.is_empty(now) && cold.vote_wait.existing().is_none()
+        });
         self.diagnostics
             .free_if(|diagnostics| diagnostics.expire(now));
     }

@@ -175,7 +175,8 @@ impl Node {
             self.log.last().index.next(),
         );
         // The first answers to its heartbeats may take as long as its ballots did.
-        leader.contact_stretch = self.cold.make_mut().vote_wait.finish();
+        let vote_wait = core::mem::take(&mut self.cold.make_mut().vote_wait);
+        leader.contact_stretch = vote_wait.stretch();
         leader.change = Change::inherited(self.log.configuration());
         self.change_role(Role::Leader(Box::new(leader)));
         if let Some(cold) = self.cold.existing_mut() {
