@@ -174,6 +174,9 @@ impl Node {
             self.options.heartbeat_interval,
             self.log.last().index.next(),
         );
+        // The first answers to its heartbeats may take as long as its ballots did.
+        let vote_wait = core::mem::take(&mut self.cold.make_mut().vote_wait);
+        leader.contact_stretch = vote_wait.stretch();
         leader.change = Change::inherited(self.log.configuration());
         self.change_role(Role::Leader(Box::new(leader)));
         if let Some(cold) = self.cold.existing_mut() {
