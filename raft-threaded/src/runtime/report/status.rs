@@ -144,6 +144,11 @@ impl Reporter {
         self.waiting_for.as_deref().filter(|_| is_blank)
     }
 
+    fn describe_silent_peers(&self, status: &Status<'_>, now: Time) -> Vec<String> {
+        let peers = self.silent_peers.as_ref();
+        peers.map_or_else(Vec::new, |peers| peers.describe(status, now))
+    }
+
     /// Adds the reports that still apply to the status of a node.
     fn with_reports(&self, node: NodeStatus, status: &Status<'_>) -> NodeStatus {
         let lost_snapshot = self.lost_snapshot.as_ref();
@@ -175,8 +180,7 @@ impl Reporter {
             disk_limit: measured.disk_limit.map(|limit| limit.to_string()),
             ..self.with_reports(replica.node, status)
         };
-        let silent_peers = self.silent_peers.as_ref();
-        let silent_peers = silent_peers.map_or_else(Vec::new, |peers| peers.describe(status, now));
+        let silent_peers = self.describe_silent_peers(status, now);
         let waiting_for = self
             .waiting(status)
             .map(|wait| why_waiting(wait, &silent_peers));
@@ -242,11 +246,7 @@ impl Reporter {
             unused_passwords: measured.unused_passwords,
             recordings: measured.recordings,
             version: env!("CARGO_PKG_VERSION"),
-            formats: FormatsStatus {
-                log: LOG_VERSION,
-                snapshot: SNAPSHOT_VERSION,
-                wire: format!("{FORMAT_VERSION}.{FORMAT_MINOR}"),
-            },
+            formats: formats(),
         }
     }
 }
@@ -260,6 +260,14 @@ fn why_waiting(wait: &FormationWait, silent_peers: &[String]) -> String {
         parts.push("the leader's status shows whether it can reach this node".to_string());
     }
     parts.join("; ")
+}
+
+fn formats() -> FormatsStatus {
+    FormatsStatus {
+        log: LOG_VERSION,
+        snapshot: SNAPSHOT_VERSION,
+        wire: format!("{FORMAT_VERSION}.{FORMAT_MINOR}"),
+    }
 }
 
 fn machine_calls(methods: &MachineCalls) -> Vec<MachineCallsStatus> {
