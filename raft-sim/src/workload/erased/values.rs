@@ -25,6 +25,7 @@ trait AnyCommand: Any + fmt::Debug {
     fn encode(&self) -> Bytes;
     fn encode_into(&self, out: &mut Vec<u8>);
     fn is_readable(&self, encoded: &Bytes) -> bool;
+    fn is_upkeep(&self) -> bool;
 }
 
 trait AnyQuery: Any + fmt::Debug {}
@@ -75,6 +76,10 @@ impl Command for ErasedCommand {
         self.0.is_readable(encoded)
     }
 
+    fn is_upkeep(&self) -> bool {
+        self.0.is_upkeep()
+    }
+
     fn decode(bytes: &Bytes) -> Result<Self, CommandError> {
         current().decode_command(bytes)
     }
@@ -100,6 +105,10 @@ impl fmt::Debug for ErasedCommand {
 }
 
 impl<C: Command + fmt::Debug + 'static> AnyCommand for C {
+    fn is_upkeep(&self) -> bool {
+        Command::is_upkeep(self)
+    }
+
     fn encode(&self) -> Bytes {
         Command::encode(self)
     }
