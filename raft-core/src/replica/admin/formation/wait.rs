@@ -111,6 +111,10 @@ impl FormationWait {
 }
 
 fn names(nodes: &[NodeId]) -> String {
+    if nodes.is_empty() {
+        // The list has no other node.
+        return "this node".to_string();
+    }
     let ids: Vec<String> = nodes.iter().map(ToString::to_string).collect();
     let noun = if nodes.len() == 1 { "node" } else { "nodes" };
     alloc::format!("{noun} {}", ids.join(", "))
