@@ -71,6 +71,7 @@
 /// [serving]: crate::guide::membership#members-that-can-serve
 /// [upgrades]: crate::guide::state_machine#upgrades
 /// [upgrading]: crate::guide::compatibility#upgrading
+/// [waits]: crate::guide::forming#after-an-import-or-a-restore
 #[doc = ""]
 #[doc = include_str!("../../CHANGELOG.md")]
 pub mod changelog {}

@@ -2,6 +2,7 @@
 //!
 //! Invariant: runs ascend in index and in term, and none is empty.
 
+use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
@@ -23,7 +24,8 @@ use crate::types::{EntryId, Index, Term};
 #[serde(from = "Saved")]
 pub struct TermRuns {
     base: EntryId,
-    runs: Vec<EntryId>,
+    /// Without spare capacity: runs rarely change, and a process may have many idle groups.
+    runs: Box<[EntryId]>,
     last: Index,
     /// A copy of the last run, or the base if there is none. Nearly all lookups need no other.
     #[serde(skip)]
@@ -35,7 +37,7 @@ pub struct TermRuns {
 #[serde(rename = "TermRuns")]
 struct Saved {
     base: EntryId,
-    runs: Vec<EntryId>,
+    runs: Box<[EntryId]>,
     last: Index,
 }
 
@@ -55,10 +57,10 @@ impl From<Saved> for TermRuns {
 impl TermRuns {
     /// Creates an empty log that starts after `base`.
     #[must_use]
-    pub const fn new(base: EntryId) -> Self {
+    pub fn new(base: EntryId) -> Self {
         Self {
             base,
-            runs: Vec::new(),
+            runs: Box::default(),
             last: base.index,
             newest: base,
         }
@@ -107,6 +109,14 @@ impl TermRuns {
     }
 
     #[inline(never)]
+    fn change_runs(&mut self, change: impl FnOnce(&mut Vec<EntryId>)) {
+        let mut runs = core::mem::take(&mut self.runs).into_vec();
+        change(&mut runs);
+        self.runs = runs.into_boxed_slice();
+        self.copy_newest();
+    }
+
+    #[inline(never)]
     fn search_run(&self, index: Index) -> EntryId {
         self.runs[self.runs.partition_point(|run| run.index <= index) - 1]
     }
@@ -125,12 +135,10 @@ impl TermRuns {
         );
         assert!(id.term >= last.term, "terms never decrease along the log");
         if self.runs.is_empty() || id.term > last.term {
-            if self.runs.is_empty() {
-                // Many logs never have a second run.
-                self.runs.reserve_exact(1);
-            }
-            self.runs.push(id);
-            self.newest = id;
+            self.change_runs(|runs| {
+                runs.reserve_exact(1);
+                runs.push(id);
+            });
         }
         self.last = id.index;
     }
@@ -165,11 +173,9 @@ impl TermRuns {
             from > self.base.index,
             "the log is not truncated below its base"
         );
-        while self.runs.last().is_some_and(|run| run.index >= from) {
-            self.runs.pop();
-        }
+        let kept = self.runs.partition_point(|run| run.index < from);
+        self.change_runs(|runs| runs.truncate(kept));
         self.last = self.last.min(from.previous());
-        self.copy_newest();
     }
 
     /// Removes the entries up to `base`, which becomes the new base.
@@ -188,11 +194,12 @@ impl TermRuns {
                 .get(covering)
                 .is_none_or(|run| run.index > base.next());
         let first = covering.saturating_sub(usize::from(goes_on));
-        self.runs.drain(..first);
-        if goes_on && let Some(run) = self.runs.first_mut() {
-            run.index = base.next();
-        }
-        self.copy_newest();
+        self.change_runs(|runs| {
+            runs.drain(..first);
+            if goes_on && let Some(run) = runs.first_mut() {
+                run.index = base.next();
+            }
+        });
     }
 
     /// Returns the last entry whose index and term both do not exceed those of `hint`. Two logs may agree up to there,
@@ -248,8 +255,7 @@ impl TermRuns {
         }
         self.truncate(first);
         let joined = usize::from(!self.runs.is_empty() && other[0].term == term_before);
-        self.runs.extend_from_slice(&other[joined..]);
-        self.copy_newest();
+        self.change_runs(|runs| runs.extend_from_slice(&other[joined..]));
         self.last = last;
         true
     }

@@ -174,6 +174,7 @@ pub mod hosts {}
 /// [forming]: ../../../raft_core/guide/forming/index.html
 /// [images]: ../../../raft_core/guide/snapshots/index.html#images
 /// [the-initial-state]: ../../../raft_core/guide/state_machine/index.html#the-initial-state
+/// [waits]: ../../../raft_core/guide/forming/index.html#after-an-import-or-a-restore
 /// [`FirstSnapshot`]: ../../../raft_core/guide/storing/index.html#importing-an-existing-state
 /// [`holds_data`]: raft_core::replica::StateMachine::holds_data
 /// [`Host::import`]: crate::Host::import

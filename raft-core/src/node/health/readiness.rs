@@ -151,7 +151,7 @@ pub(in crate::node) fn on_carrier(node: &mut Node, envelope: &Envelope) {
             is_newcomer,
         }) if node.leader() == Some(sender) => {
             if is_newcomer {
-                node.cold.make_mut().newcomer_until = node.now + node.options.request_timeout;
+                node.note_newcomer();
             }
             node.cold.make_mut().question = Some(Box::new(OpenQuestion {
                 leader: sender,

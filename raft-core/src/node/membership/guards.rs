@@ -4,24 +4,52 @@
 //!
 //! Invariant: a guard only withholds. It never decides a vote, an acknowledgement or a commit.
 
-use alloc::boxed::Box;
+use serde::{Deserialize, Serialize};
 
 use crate::action::Rejection;
 use crate::membership::configuration::Configuration;
 use crate::membership::guards::Guards;
 use crate::node::Node;
+use crate::node::parts::lazy_box::Initial;
 use crate::node::reports::status::Status;
 use crate::types::{Index, Member, Time};
+
+/// The limits that a node's formation and its leader have put on it.
+#[derive(Clone, Debug, Hash, Serialize, Deserialize)]
+pub(in crate::node) struct Guarded {
+    guards: Guards,
+    /// The time until which a leader is known to be making this new member a voter.
+    newcomer_until: Time,
+}
+
+impl Initial for Guarded {
+    const INITIAL: &'static Self = &Self {
+        guards: Guards::NONE,
+        newcomer_until: Time(0),
+    };
+}
+
+impl Guarded {
+    pub(in crate::node) fn is_unused(&self, now: Time) -> bool {
+        self.guards == Guards::NONE && self.newcomer_until <= now
+    }
+}
 
 impl Node {
     #[inline]
     pub(in crate::node) fn guards(&self) -> &Guards {
-        self.cold.guards.as_deref().unwrap_or(&Guards::NONE)
+        &self.cold.guarded.guards
     }
 
     pub(in crate::node) fn on_guard(&mut self, guards: Guards) {
-        self.cold.make_mut().guards = (guards != Guards::NONE).then(|| Box::new(guards));
+        self.cold.make_mut().guarded.make_mut().guards = guards;
         self.append_wait_for_voters();
+    }
+
+    /// Notes that the leader is making this new member a voter. It says so until it is done.
+    pub(in crate::node) fn note_newcomer(&mut self) {
+        let until = self.now + self.options.request_timeout;
+        self.cold.make_mut().guarded.make_mut().newcomer_until = until;
     }
 
     /// Puts the wait for voters into the configuration, where restarts and later leaders find it.
@@ -99,7 +127,7 @@ impl Status<'_> {
             let mut voters = configuration.voters.iter().chain(&configuration.outgoing);
             voters.any(|voter| is_other_store(*voter, own))
         });
-        let is_announced = node.guards().seeks_vote || now < node.cold.newcomer_until;
+        let is_announced = node.guards().seeks_vote || now < node.cold.guarded.newcomer_until;
         !has_vote && (replaces_voter || is_announced)
     }
 

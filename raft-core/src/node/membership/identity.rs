@@ -24,6 +24,7 @@ use crate::membership::configuration::Configuration;
 use crate::membership::versions::Versions;
 use crate::message::{Cause, Envelope};
 use crate::node::follower::Follower;
+use crate::node::parts::lazy_box::Initial;
 use crate::node::parts::lease_promise::Promise;
 use crate::node::reports::leader_change::LeaderChangeReason;
 use crate::node::requests::outgoing::Kind;
@@ -45,6 +46,10 @@ pub(in crate::node) struct Solo {
     committed: Index,
     /// Entry with the configuration of this node alone.
     made_by: EntryId,
+}
+
+impl Initial for Vec<Solo> {
+    const INITIAL: &'static Self = &Self::new();
 }
 
 /// A pending request to wipe the store.
@@ -263,7 +268,7 @@ impl Node {
         let index = self.log.last().index.next();
         let made_by = EntryId { term, index };
         let committed = self.log.commit_index;
-        self.cold.make_mut().solo.push(Solo {
+        self.cold.make_mut().solo.make_mut().push(Solo {
             ticket,
             committed,
             made_by,
@@ -288,7 +293,7 @@ impl Node {
             && let Some(solo) = cold.solo.first().copied()
             && solo.made_by.index <= commit
         {
-            cold.solo.remove(0);
+            cold.solo.make_mut().remove(0);
             let outcome = Outcome::Alone {
                 committed: solo.committed,
                 last: solo.made_by.index.previous(),

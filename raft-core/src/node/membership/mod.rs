@@ -14,7 +14,7 @@ mod catch_up;
 pub(super) mod changes;
 pub(super) mod departures;
 mod founding;
-mod guards;
+pub(super) mod guards;
 pub(super) mod identity;
 pub(super) mod inquiry;
 pub(super) mod joining;

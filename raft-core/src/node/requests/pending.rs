@@ -146,7 +146,9 @@ impl Node {
         let table = &cold.table;
         let is_open = |ticket: &Ticket| table.is_open(*ticket);
         cold.outgoing.retain(is_open);
-        cold.solo.retain(|solo| is_open(&solo.ticket));
+        if let Some(solos) = cold.solo.existing_mut() {
+            solos.retain(|solo| is_open(&solo.ticket));
+        }
         let Some(leader) = self.role.as_leader_mut() else {
             return;
         };

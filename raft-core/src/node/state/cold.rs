@@ -7,10 +7,10 @@ use core::hash::{Hash, Hasher};
 use serde::{Deserialize, Serialize};
 
 use crate::action::HaltReason;
-use crate::membership::guards::Guards;
 use crate::node::health::own_health::OwnHealth;
 use crate::node::health::readiness::OpenQuestion;
 use crate::node::membership::departures::ReportedRemoval;
+use crate::node::membership::guards::Guarded;
 use crate::node::membership::identity::{Emptying, Solo};
 use crate::node::membership::joining::Joining;
 use crate::node::membership::upgrade::Upgrade;
@@ -47,11 +47,9 @@ pub(in crate::node) struct ColdState {
     pub(in crate::node) reading: Option<ReadTicket>,
     pub(in crate::node) restores: Restores,
     pub(in crate::node) joining: Joining,
-    pub(in crate::node) guards: Option<Box<Guards>>,
-    /// The time until which a leader is known to be making this new member a voter.
-    pub(in crate::node) newcomer_until: Time,
+    pub(in crate::node) guarded: LazyBox<Guarded>,
     /// Pending requests to become a cluster of one.
-    pub(in crate::node) solo: Vec<Solo>,
+    pub(in crate::node) solo: LazyBox<Vec<Solo>>,
     /// The pending request to wipe the store.
     pub(in crate::node) emptying: Option<Box<Emptying>>,
     pub(in crate::node) reported_removal: ReportedRemoval,
@@ -82,9 +80,8 @@ impl ColdState {
             reading: None,
             restores: Restores::NONE,
             joining: Joining::NONE,
-            guards: None,
-            newcomer_until: Time(0),
-            solo: Vec::new(),
+            guarded: LazyBox::new(),
+            solo: LazyBox::new(),
             emptying: None,
             reported_removal: ReportedRemoval::NONE,
             rollback: Rollback::NONE,
@@ -135,8 +132,7 @@ impl ColdState {
             reading: _,
             restores,
             joining,
-            guards,
-            newcomer_until,
+            guarded,
             solo,
             emptying,
             reported_removal,
@@ -154,8 +150,7 @@ impl ColdState {
             && log_reads.is_empty()
             && restores.pending().is_none()
             && *joining == Joining::NONE
-            && guards.is_none()
-            && *newcomer_until <= now
+            && guarded.is_unused(now)
             && solo.is_empty()
             && emptying.is_none()
             && *reported_removal == ReportedRemoval::NONE

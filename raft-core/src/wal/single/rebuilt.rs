@@ -29,7 +29,7 @@ pub(crate) struct Recovered {
 }
 
 impl Recovered {
-    pub(crate) const fn new(state: State) -> Self {
+    pub(crate) fn new(state: State) -> Self {
         Self {
             terms: TermRuns::new(state.base.id),
             state,
