@@ -23,6 +23,7 @@ impl<S: Machine> World<S> {
         let leases = self.setup.options.lease_promise > Span(0);
         let is_tick = matches!(input, Input::Tick);
         self.judge.given(node, at, &input);
+        self.note_ballot(node, &input);
         if let Some(process) = self.process_mut(node) {
             process.inputs += 1;
             process.now = at;

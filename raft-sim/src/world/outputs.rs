@@ -228,7 +228,7 @@ impl<S: Machine> World<S> {
     fn persist(&mut self, node: NodeId, persist: Persist) {
         self.check_alone(node, &persist);
         self.note(|| Happening::log(node, &persist));
-        self.note_agreements(&persist);
+        self.note_agreements(node, &persist);
         self.lane_push(node, LogTask::Persist(persist));
     }
 

@@ -2,8 +2,12 @@
 //!
 //! Invariant: only an operator changes the program of a server, and each change is recorded with its time.
 
+use std::collections::BTreeSet;
+
 use raft_core::collections::VecMap;
-use raft_core::{NodeId, Payload, Persist, RequestId, Time, Versions};
+use raft_core::{
+    Body, Index, Input, NodeId, Payload, Persist, RequestId, RoleKind, Term, Time, Versions,
+};
 
 use super::cluster::Cluster;
 use super::state::World;
@@ -27,6 +31,15 @@ pub(crate) struct Program {
 
 /// The agreements that leaders wrote to their logs: the time of the first one for each version.
 pub(super) type Agreements = VecMap<u32, Time>;
+
+/// What the candidates of a new cluster have heard from its founders.
+#[derive(Debug, Default)]
+pub(super) struct Founding {
+    /// For each candidate, the founders that have answered it, with the term of the campaign.
+    ballots: VecMap<NodeId, BTreeSet<(Term, NodeId)>>,
+    /// For the version of a first agreement, the founders that had not answered its leader.
+    unheard: VecMap<u32, Vec<NodeId>>,
+}
 
 impl<S: Machine> World<S> {
     /// Stops a server, and installs a program that knows the commands up to a version.
@@ -87,26 +100,67 @@ impl<S: Machine> World<S> {
         }
     }
 
+    /// Records a reply to a candidate of a new cluster, before the candidate handles it. Hosts are
+    /// left out: they know the versions of each other without a vote.
+    pub(super) fn note_ballot(&mut self, node: NodeId, input: &Input) {
+        if self.judge.commit_index() > Index(0) || self.is_hosted() {
+            return;
+        }
+        let role = self.status(node).map(|status| status.role);
+        let ballots = self.founding.ballots.get_or_default(node);
+        if role == Some(RoleKind::Follower) {
+            // The answers end with their campaign.
+            ballots.clear();
+        } else if role != Some(RoleKind::Leader)
+            && let Input::Receive(envelope) = input
+            && let Body::PreVoteReply { .. } | Body::VoteReply { .. } = envelope.body
+        {
+            ballots.insert((envelope.session.term, envelope.from.member.node));
+        }
+    }
+
+    /// Records which founders had not answered the campaign of a leader that writes an agreement.
+    fn note_unheard_founders(&mut self, node: NodeId, index: Index, version: u32) {
+        let status = self.status(node);
+        let Some(leader) = status.filter(|status| status.role == RoleKind::Leader) else {
+            return;
+        };
+        let mut unheard = Vec::new();
+        // Any later agreement needs the answers of all members.
+        if index == Index(1)
+            && let Some(ballots) = self.founding.ballots.get(&node)
+        {
+            unheard.extend(leader.configuration.voters.iter().map(|voter| voter.node));
+            unheard.retain(|voter| *voter != node && !ballots.contains(&(leader.term, *voter)));
+        }
+        self.founding.unheard.insert(version, unheard);
+    }
+
     /// Records the agreements that a node writes to its log.
-    pub(super) fn note_agreements(&mut self, persist: &Persist) {
+    pub(super) fn note_agreements(&mut self, node: NodeId, persist: &Persist) {
         for entry in persist.entries.iter() {
             if let Payload::Command(command) = &entry.payload
                 && let Some(versions) = Versions::of_command(command)
             {
                 self.agreements.get_or_insert(versions.commands, self.now);
+                self.note_unheard_founders(node, entry.id.index, versions.commands);
             }
         }
     }
 
     /// Returns whether an operator caused that a node's program does not know an agreement: the program was installed
-    /// after the members had confirmed the version, or too late for the leader to notice it.
+    /// after the members had confirmed the version, or too late for the leader to notice it. Or the operator founded
+    /// the cluster with an old program on a node that did not answer the campaign of the first leader.
     pub(crate) fn is_outdated_by_operator(&self, node: NodeId, agreed: u32) -> bool {
         let program = self.server(node).program;
         // The leader relies on answers of the last two election timeouts. Clocks differ, and answers take time.
         let notice = self.setup.options.election_timeout.0 * 10;
         let known = program.version.is_some_and(|version| version >= agreed);
         let written = self.agreements.get(&agreed);
-        !known && written.is_some_and(|written| program.since.0 + notice >= written.0)
+        let is_late = written.is_some_and(|written| program.since.0 + notice >= written.0);
+        let unheard = self.founding.unheard.get(&agreed);
+        let is_unheard_founder = unheard.is_some_and(|unheard| unheard.contains(&node));
+        !known && (is_late || is_unheard_founder)
     }
 
     /// Checks that a node has adopted the agreement that is in force at its last applied entry.
@@ -144,5 +198,38 @@ impl<S: Machine> Cluster<S> {
             self.in_group(group, |cluster| cluster.world.install(node, version));
         }
         self.kill(node);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use raft_core::{HaltReason, Span};
+
+    use super::*;
+    use crate::{Network, Registers};
+
+    /// Regression: the documented halt of such a founder was reported as one without a fault.
+    #[test]
+    fn only_an_old_founder_that_did_not_answer_the_first_leader_may_halt() {
+        let mut cluster = Cluster::<Registers>::new(3, 1, Network::default());
+        let old = NodeId(2);
+        let upgraded = [NodeId(1), NodeId(3)];
+        for node in upgraded {
+            cluster.order(node, AdminCommand::Install { version: 1 });
+        }
+        // The old program is no recent installation by the time of the agreement.
+        cluster.run_for(Span::from_secs(5));
+        cluster.partition(&[old], &upgraded);
+        for node in upgraded {
+            cluster.start(node).expect("the log is whole");
+        }
+        cluster.elect();
+        cluster.heal();
+        cluster.run_until(|cluster| cluster.halted(old).is_some());
+
+        let reason = cluster.halted(old);
+        assert!(matches!(reason, Some(HaltReason::ProgramOutdated { .. })));
+        assert!(cluster.world.is_outdated_by_operator(old, 1));
+        assert_eq!(cluster.world.founding.unheard.get(&1), Some(&vec![old]));
     }
 }

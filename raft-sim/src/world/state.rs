@@ -19,7 +19,7 @@ use super::hosts::Host;
 use super::lifecycle::ORDERS_OF_GROUP;
 use super::log_lane::create;
 use super::port_work::PortWork;
-use super::programs::Agreements;
+use super::programs::{Agreements, Founding};
 use super::recordings::Recordings;
 use super::server::{Process, Server};
 use super::setup::Setup;
@@ -68,6 +68,7 @@ pub(crate) struct World<S: Machine> {
     /// The latest deadline for which nodes tell the time, once that is limited.
     pub(super) horizon: Arc<OnceLock<Span>>,
     pub(super) agreements: Agreements,
+    pub(super) founding: Founding,
     pub(crate) effects: Effects<S::Reply>,
     pub(crate) port_work: PortWork<S::Reply>,
     pub(crate) requester: Box<dyn Requester<S>>,
@@ -158,6 +159,7 @@ impl<S: Machine> World<S> {
             requester: setup.hooks.clone().requester(),
             setup,
             agreements: Agreements::new(),
+            founding: Founding::default(),
             port_work: PortWork::default(),
             effects: Effects {
                 sent: Vec::new(),
