@@ -362,8 +362,14 @@ impl<S: StateMachine> Groups<S> {
         });
     }
 
-    /// Gives a call a random number and a part of the window, and sends its first questions.
+    /// Begins a call, and sends its first questions.
     fn open_call(&mut self, call: Call) {
+        let number = self.insert_call(call);
+        self.repeat_call(number);
+    }
+
+    /// Gives a call a part of the window and a random number, which it returns.
+    fn insert_call(&mut self, call: Call) -> u64 {
         // The number is rounded down, so that the questions of a survey can add their round to it.
         let number = self.random.next_u64() / ROUNDS * ROUNDS;
         if call.purpose.makes_group() {
@@ -372,7 +378,7 @@ impl<S: StateMachine> Groups<S> {
         self.calls.open.insert(number, call);
         let leaves_window = self.now + self.options.link_timeout.times(WINDOW_TIMEOUTS);
         self.calls.in_window.insert(number, leaves_window);
-        self.repeat_call(number);
+        number
     }
 
     /// Returns whether the survey of another host gets no answer yet, because this host is creating
@@ -386,21 +392,25 @@ impl<S: StateMachine> Groups<S> {
         }
         let mut yielding = Vec::new();
         for (number, call) in self.calls.creations_of(group) {
-            let has_surveyed = call
-                .survey
-                .as_ref()
-                .is_some_and(|survey| survey.ended.is_some());
+            let survey = call.survey.as_ref();
+            let has_surveyed = survey.is_some_and(|survey| survey.ended.is_some());
             if has_surveyed || self.node < asker {
                 return true;
             }
-            yielding.push(number);
+            if survey.is_some_and(|survey| survey.has_asked) {
+                yielding.push(number);
+            }
         }
 
         for number in yielding {
             // Under a new number, late answers to the old survey do not count.
             if let Some(mut call) = self.calls.remove(number) {
                 call.survey = Some(self.new_survey(group, 0));
-                self.open_call(call);
+                // Questions sent at once would restart the surveys of all higher rivals, and so
+                // multiply from host to host.
+                let due = call.until.min(self.now + self.options.link_timeout);
+                let number = self.insert_call(call);
+                self.calls.repetitions.insert(Repetition { due, number });
             }
         }
         false
@@ -508,6 +518,7 @@ impl<S: StateMachine> Groups<S> {
             survey.ended = Some(self.now);
         }
 
+        survey.has_asked = true;
         let mut questions = Vec::with_capacity(awaited.len());
         for host in awaited {
             // A host answers with any cluster that differs from the named one, so `NONE` finds every replica that has one.

@@ -32,6 +32,8 @@ pub(in crate::groups) struct Survey {
     /// The number of this round among those of its call. Questions carry it, so that a late answer counts for no later round.
     pub(in crate::groups) round: u64,
     stage: Stage,
+    /// Whether any host has been asked.
+    pub(super) has_asked: bool,
     /// The hosts that have a replica of the group, with its cluster.
     found: VecMap<NodeId, ClusterId>,
     /// When it has ended. Later answers do not count.
@@ -63,6 +65,7 @@ impl Survey {
             answered: BTreeSet::new(),
             round,
             stage: Stage::FirstRound,
+            has_asked: false,
             found: VecMap::new(),
             ended: None,
         }

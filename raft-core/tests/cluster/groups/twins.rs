@@ -389,6 +389,27 @@ fn simultaneous_creations_on_the_same_hosts_all_succeed() {
     assert_eq!(requests.map(|request| world.result(request)), [Ok(()); 4]);
 }
 
+/// Regression: each question restarted the surveys of a higher host, whose new questions did the
+/// same at the next one. While one host was down, a few creations flooded all links.
+#[test]
+fn rivals_that_wait_for_a_host_ask_once_in_a_link_timeout() {
+    let mut world = World::new(5);
+    world.settle();
+    world.crash(5);
+    let before = world.count_sent(4, 1, "AskClusters");
+    let callers = [1, 2, 3, 4].repeat(3).into_iter();
+    let requests = Vec::from_iter(callers.map(|host| world.begin_create(host, 1, &[2, 3])));
+    world.run(2_000);
+    // Host 4 has three calls, and eight link timeouts have passed.
+    let asked = world.count_sent(4, 1, "AskClusters") - before;
+    assert!(asked <= 3 * (1 + 8), "{asked}");
+
+    world.restart(5);
+    for request in requests {
+        assert_eq!(world.result(request), Ok(()));
+    }
+}
+
 #[test]
 fn twins_of_simultaneous_creations_are_found_on_both_hosts() {
     let mut world = skipping_silent_hosts(2);
