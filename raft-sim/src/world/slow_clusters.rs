@@ -254,6 +254,28 @@ fn a_transfer_on_long_links_reaches_its_target() {
     }
 }
 
+fn started_hosts() -> Cluster<Registers> {
+    let mut setup = Setup::<Registers>::plain(3, 0, Options::default());
+    setup.hosting = Some(Hosting {
+        groups: 24,
+        options: GroupsOptions::default(),
+        log: Some(SharedWalOptions::default()),
+    });
+    let mut cluster = Cluster::stopped(setup, Network::default());
+    for node in cluster.nodes() {
+        cluster.start_host(node).expect("a new log opens");
+    }
+    cluster
+}
+
+fn create_all_groups(cluster: &mut Cluster<Registers>) {
+    for group in cluster.groups() {
+        cluster.in_group(group, |cluster| {
+            cluster.create_group(NodeId(1), cluster.nodes());
+        });
+    }
+}
+
 /// Runs until each group has had a leader.
 fn elect_in_all_groups(cluster: &mut Cluster<Registers>) {
     let start = cluster.now();
@@ -280,28 +302,27 @@ fn slow_hosts_elect_and_replace_the_leaders_of_all_groups() {
         links(500),
         links(2_000),
     ] {
-        let mut setup = Setup::<Registers>::plain(3, 0, Options::default());
-        setup.hosting = Some(Hosting {
-            groups: 24,
-            options: GroupsOptions::default(),
-            log: Some(SharedWalOptions::default()),
-        });
-        let mut cluster = Cluster::stopped(setup, Network::default());
-        for node in cluster.nodes() {
-            cluster.start_host(node).expect("a new log opens");
-        }
+        let mut cluster = started_hosts();
         cluster.run_for(Span::from_secs(1));
-        for group in cluster.groups() {
-            cluster.in_group(group, |cluster| {
-                cluster.create_group(NodeId(1), cluster.nodes());
-            });
-        }
+        create_all_groups(&mut cluster);
         // The groups exist by then, and no election timer has expired.
         cluster.run_for(Span::from_millis(100));
         delays.apply(&mut cluster);
         elect_in_all_groups(&mut cluster);
         cluster.run_for(Span::from_secs(10));
         cluster.lose_power(NodeId(1));
+        elect_in_all_groups(&mut cluster);
+    }
+}
+
+/// Regression: with a round trip of a second or more, each ticket for a store expired before its
+/// confirmation arrived, so no group could be created.
+#[test]
+fn distant_hosts_create_groups() {
+    for delays in [links(1_000), links(2_000)] {
+        let mut cluster = started_hosts();
+        delays.apply(&mut cluster);
+        create_all_groups(&mut cluster);
         elect_in_all_groups(&mut cluster);
     }
 }

@@ -249,6 +249,13 @@ impl Link {
         !self.is_listed() && !self.is_up()
     }
 
+    /// Returns the round trip, measured by the pulses that have no echo yet. It is 0 while the link
+    /// is down.
+    pub(in crate::groups) fn round_trip(&self, pulse_interval: Span) -> Span {
+        let under_way = self.up.as_ref().map(|up| self.sent.number - up.echoed);
+        pulse_interval.times(under_way.unwrap_or(0))
+    }
+
     /// Notes that the process of the other host has ended, so that no late pulse is expected.
     pub(in crate::groups) const fn note_ended(&mut self) {
         self.received = None;

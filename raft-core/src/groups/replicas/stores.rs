@@ -25,7 +25,7 @@ use crate::groups::{Groups, GroupsError, GroupsOutput, ReplicaId, draw_id};
 use crate::message::DiskHealth;
 use crate::replica::{Admin, Replica, StateMachine};
 use crate::types::{
-    ClusterId, GroupId, Identity, Index, Member, NodeId, RequestId, StorageId, Time,
+    ClusterId, GroupId, Identity, Index, Member, NodeId, RequestId, Span, StorageId, Time,
 };
 
 use super::budget::Usage;
@@ -38,6 +38,9 @@ pub(in crate::groups) type Caller = (NodeId, u64);
 
 /// Link timeouts for which a ticket counts. A later confirmation may be of a request that has been given up.
 const TICKET_TIMEOUTS: u64 = 4;
+
+/// Round trips to its caller for which a ticket counts at least. The confirmation takes one.
+const TICKET_ROUND_TRIPS: u64 = 2;
 
 /// A random number with which a caller can have one store of a group created.
 #[derive(Clone, Copy, Debug)]
@@ -195,7 +198,7 @@ impl<S: StateMachine> Groups<S> {
             return;
         }
         // The request may be late or repeated, so the caller has to confirm it.
-        if let Some(ticket) = self.ticket_for(group) {
+        if let Some(ticket) = self.ticket_for(host, group) {
             self.send(host, Content::Confirm { call, ticket });
         }
     }
@@ -203,14 +206,17 @@ impl<S: StateMachine> Groups<S> {
     /// Returns the ticket for a new store of a group, and issues one if the group has none.
     ///
     /// Returns `None` while the driver works on a store of the group, or there are too many tickets. The caller then asks again.
-    fn ticket_for(&mut self, group: GroupId) -> Option<u64> {
+    fn ticket_for(&mut self, caller: NodeId, group: GroupId) -> Option<u64> {
         let has_room = (self.tickets.len() as u64) < REPLICAS_MAX;
         if self.stores.contains_key(&group) || !has_room {
             return None;
         }
+        let link = self.links.get(&caller);
+        let round_trip = link.map_or(Span(0), |link| link.round_trip(self.options.pulse_interval));
+        let usual = self.options.link_timeout.times(TICKET_TIMEOUTS);
         let ticket = self.tickets.get_or_insert_with(group, || Ticket {
             number: self.random.next_u64(),
-            until: self.now + self.options.link_timeout.times(TICKET_TIMEOUTS),
+            until: self.now + usual.max(round_trip.times(TICKET_ROUND_TRIPS)),
         });
         Some(ticket.number)
     }
