@@ -131,6 +131,28 @@ fn solo_on_a_stopped_node_is_atomic_under_power_loss() {
     );
 }
 
+/// Regression: `solo` on a stopped member with an empty log wrote a no-op. No later leader took the
+/// cluster for a new one, so it ran without versions.
+#[test]
+fn a_member_with_an_empty_log_begins_with_versions_after_solo() {
+    for repetitions in 1..=2 {
+        let mut cluster = Cluster::<Registers>::new(3, 1, Network::default());
+        for node in cluster.nodes() {
+            cluster.kill(node);
+        }
+        let node = NodeId(1);
+        for _ in 0..repetitions {
+            cluster.order(node, AdminCommand::Solo);
+        }
+        cluster.start(node).unwrap();
+        assert_eq!(voters(&cluster, node), 1);
+        assert_eq!(cluster.elect(), node);
+        let request = cluster.propose(node, "a=5".parse().unwrap());
+        cluster.run_until(|cluster| cluster.reply(request).is_some());
+        assert!(cluster.violation().is_none());
+    }
+}
+
 fn check_progress_without(cluster: &mut Cluster<Registers>, node: NodeId) {
     cluster.run_until(|cluster| cluster.leader().is_some_and(|leader| leader != node));
     let leader = cluster.leader().unwrap();

@@ -3,10 +3,11 @@
 //!
 //! The founders state their versions in their replies to the first requests for votes. So the
 //! leader waits for nobody, and no command comes before the agreement. A founder that has answered
-//! no request counts only through `Input::Bootstrap`. If it turns out to be older, it halts before
-//! the agreement, and continues once it is upgraded.
+//! no request of the winning campaign counts only through `Input::Bootstrap`. If it turns out to be
+//! older, it halts before the agreement, and continues once it is upgraded.
 //!
-//! Invariant: the first agreement has no version that a founder has stated to lack.
+//! Invariant: the first agreement has no version that a founder has stated to lack in the winning
+//! campaign.
 
 use crate::membership::versions::Versions;
 use crate::message::{Envelope, Session};
@@ -36,12 +37,28 @@ impl Node {
     /// Returns the versions of this node, if it would be the first leader of its cluster. A bare
     /// node has none: its driver would take an agreement for a command.
     pub(in crate::node) fn versions_to_found(&self) -> Option<Versions> {
-        let last = self.log.last().index;
-        // Some clusters begin with an entry that has their configuration.
-        let is_new = self.log.base().index == Index(0)
-            && last <= Index(1)
-            && last == self.log.configurations.latest_index();
-        (is_new && self.has_replica()).then(|| self.founder_versions())
+        (self.has_replica() && self.is_new_cluster()).then(|| self.founder_versions())
+    }
+
+    /// Returns whether this is a bare node whose `Input::Solo` has just made a new cluster, as on a
+    /// stopped store. It repeats its configuration in place of the no-op, which would keep the
+    /// replica that opens the store later from appending the first agreement.
+    pub(in crate::node) fn leaves_founding_to_replica(&self) -> bool {
+        let last = self.log.last();
+        if self.has_replica() || last.term != self.hard_state.term || !self.is_new_cluster() {
+            return false;
+        }
+        // After `Input::Init`, members are added at once. A second configuration would delay that.
+        let (_, before) = self.log.configurations.at(last.index.previous());
+        !before.voters.is_empty()
+    }
+
+    /// Returns whether the log has nothing but configurations, such as those of `Input::Bootstrap`
+    /// and `Input::Solo`.
+    fn is_new_cluster(&self) -> bool {
+        let configurations = self.log.configurations.iter();
+        let entries = configurations.filter(|(id, _)| id.index > Index(0)).count();
+        self.log.base().index == Index(0) && self.log.last().index == Index(entries as u64)
     }
 
     /// Returns the session for the reply to a request for a vote or a pre-vote.

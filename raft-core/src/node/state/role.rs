@@ -191,6 +191,9 @@ impl Node {
         // immediately (S44).
         match self.first_agreement(founders) {
             Some(versions) => self.append_agreement(versions),
+            None if self.leaves_founding_to_replica() => {
+                self.append_own(Payload::Configuration(self.log.configuration().clone()))
+            }
             None => self.append_own(Payload::Noop),
         };
         if let Some(leader) = self.role.as_leader_mut() {
