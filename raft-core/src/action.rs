@@ -262,7 +262,8 @@ pub enum Rejection {
     /// This listed node belongs to another cluster, and the own one has no majority of the list.
     #[error(
         "writes wait, because the listed node {0} belongs to another cluster, and this cluster has \
-         no majority of the list; empty the nodes of the wrong cluster, or correct the list"
+         no majority of the list; start the nodes of the wrong cluster empty, correct the list, or \
+         choose this cluster with `solo`"
     )]
     OtherCluster(NodeId),
 }
@@ -329,6 +330,9 @@ pub enum IdentityRefusal {
          what it waits for; if none of them will ever run again, empty its data folder"
     )]
     Forming,
+    /// The node was to create a cluster, but does not know yet whether a listed peer has one.
+    #[error("the node is still asking its listed peers for their cluster; ask again in a moment")]
+    TooEarly,
 }
 
 struct Hint(Option<NodeId>);

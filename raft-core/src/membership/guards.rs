@@ -9,6 +9,8 @@ use crate::types::{ClusterId, NodeId};
 pub struct Guards {
     /// Whether the blank store takes part in a formation that can still succeed.
     pub(crate) is_bound: bool,
+    /// Whether the blank store has yet to ask its listed peers for the first time.
+    pub(crate) is_unasked: bool,
     /// The cluster that the blank store has found among its listed peers, if any.
     pub(crate) found_cluster: ClusterId,
     /// Whether the store is to become a voter, and has never been one.
@@ -22,6 +24,7 @@ pub struct Guards {
 impl Guards {
     pub(crate) const NONE: Self = Self {
         is_bound: false,
+        is_unasked: false,
         found_cluster: ClusterId::NONE,
         seeks_vote: false,
         awaited_voters: 0,

@@ -312,6 +312,8 @@ pub struct Replica<S: StateMachine> {
     is_reported_wrong: bool,
     /// Whether entries without space on the disk are applied all the same.
     applies_from_memory: bool,
+    /// Whether the command of a client was proposed since the start.
+    has_served_writes: bool,
     /// The state machine; `None` while a task has it.
     executor: Option<Box<Executor<S>>>,
     options: Arc<Options>,
@@ -458,6 +460,7 @@ impl<S: StateMachine> Replica<S> {
             is_wrong: false,
             is_reported_wrong: false,
             applies_from_memory: false,
+            has_served_writes: false,
             machine_calls: Totals::default(),
             failures: Failures::default(),
             events,

@@ -291,7 +291,9 @@ fn clusters_without_a_majority_of_their_common_list_take_no_writes() {
     let other = |node| Err(Rejection::OtherCluster(NodeId(node)).into());
     assert_eq!(nodes.write(1, 6), other(2));
     assert_eq!(nodes.write(2, 6), other(1));
-    assert_eq!(nodes.write(3, 6), awaits_voters(1, 2));
+    nodes.change(3, [MemberChange::AwaitVoters { voters: 0 }]);
+    assert_eq!(nodes.write(3, 6), other(1));
+    assert_eq!(nodes.troubles(3), [HealthIssue::SplitOff(NodeId(1))]);
 
     // With a majority, a cluster goes on beside the one that is left.
     nodes.start_empty(2, 3);
@@ -300,4 +302,40 @@ fn clusters_without_a_majority_of_their_common_list_take_no_writes() {
     nodes.start(3, 3);
     nodes.run_seconds(5);
     assert_eq!(nodes.write(1, 6), Ok(()));
+}
+
+/// Regression: it became a second cluster, whose reads lacked all keys.
+#[test]
+fn a_wiped_node_refuses_init_before_its_first_round() {
+    let (mut nodes, _, node) = three();
+    nodes.start_empty(node, 3);
+    nodes.poll_once(node);
+    nodes.init(node);
+    assert!(!has_cluster(&nodes, node));
+}
+
+#[test]
+fn an_operator_allows_writes_while_a_new_voter_catches_up() {
+    let mut nodes = Nodes::default();
+    nodes.import(1);
+    nodes.start(1, 3);
+    nodes.run_seconds(2);
+    nodes.start_empty(2, 3);
+    run_until_added(&mut nodes, 1, 2);
+    nodes.stop(2);
+    nodes.change(1, [MemberChange::AwaitVoters { voters: 0 }]);
+    assert_eq!(nodes.write(1, 6), Ok(()));
+    nodes.start(2, 3);
+    nodes.wait_for_voters(2);
+}
+
+#[test]
+fn a_learner_that_the_voters_do_not_list_has_no_trouble() {
+    let (mut nodes, leader, _) = three();
+    nodes.start_empty(4, 4);
+    let member = nodes.status(4).identity.member;
+    let address = "db4".to_string();
+    nodes.run_seconds(2);
+    nodes.change(leader, [MemberChange::AddLearner { member, address }]);
+    nodes.run_until("a ready learner", |nodes| nodes.troubles(4).is_empty());
 }

@@ -113,6 +113,16 @@ impl Nodes {
         self.running.insert(node, process);
     }
 
+    /// Takes the first step of a formation, which gives the node its guards.
+    pub(super) fn poll_once(&mut self, node: u64) {
+        let process = self.running.get_mut(&node).unwrap();
+        let step = process.formation.poll(self.now, &process.replica.status());
+        let Some(FormationStep::Input(input)) = step else {
+            panic!("expected the guards, found {step:?}");
+        };
+        self.tell(node, input);
+    }
+
     pub(super) fn stop(&mut self, node: u64) {
         self.running.remove(&node);
     }

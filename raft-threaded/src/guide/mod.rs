@@ -21,6 +21,7 @@ pub mod changelog {}
 /// [procedures]: crate::guide::procedures
 /// [reasons]: crate::guide::procedures#check-the-cluster
 /// [salvage]: crate::guide::procedures#salvage-damaged-logs
+/// [waits]: ../../../raft_core/guide/forming/index.html#after-an-import-or-a-restore
 #[doc = ""]
 #[doc = include_str!("../../docs/backups.md")]
 pub mod backups {}

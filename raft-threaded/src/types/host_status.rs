@@ -192,6 +192,7 @@ impl HostStatus {
                 | HealthIssue::ReceivingSnapshot
                 | HealthIssue::LessRoom(_)
                 | HealthIssue::NotVotingYet
+                | HealthIssue::SplitOff(_)
                 | HealthIssue::OtherCluster(_)
                 | HealthIssue::MissingEntry(_)
                 | HealthIssue::Loading

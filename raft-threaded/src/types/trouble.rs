@@ -118,6 +118,12 @@ pub enum HealthIssue {
     /// the other nodes, or allow writes by name.
     #[error("writes wait until the cluster has {0} voters, after an import or a restore")]
     AwaitsVoters(u32),
+    /// Servers only: as `OtherCluster`, and its own cluster has no majority of the list. So it
+    /// takes no writes, and its reads may lack those of the other cluster.
+    #[error(
+        "its cluster has no majority of its list of peers, and node {0} belongs to another one"
+    )]
+    SplitOff(NodeId),
 }
 
 /// The texts for those troubles of a replica that come without one.
@@ -156,6 +162,7 @@ impl HealthIssue {
             | Self::Loading
             | Self::RestoreFails(_)
             | Self::NotVotingYet
+            | Self::SplitOff(_)
             | Self::RefusesClients => true,
             // It answers reads, and no other replica is known to be better.
             Self::WritesFail(_)
@@ -188,7 +195,7 @@ impl HealthIssue {
             Self::NoLeader => 10,
             Self::Recovering(_) => 11,
             Self::ReceivingSnapshot | Self::MissingEntry(_) => 12,
-            Self::RefusesClients | Self::NotVotingYet => 13,
+            Self::RefusesClients | Self::NotVotingYet | Self::SplitOff(_) => 13,
             Self::LessRoom(_) => 14,
             Self::WritesFail(_) | Self::AwaitsVoters(_) => 15,
             Self::StatesDiffer(_) | Self::OtherCluster(_) => 16,
@@ -234,6 +241,7 @@ impl Troubles {
                 ReplicaIssue::RestoreFails => {
                     HealthIssue::RestoreFails(text(causes.snapshot_failure.as_deref()))
                 }
+                ReplicaIssue::SplitOff(node) => HealthIssue::SplitOff(node),
                 ReplicaIssue::NotVotingYet => HealthIssue::NotVotingYet,
                 ReplicaIssue::AwaitsVoters(voters) => HealthIssue::AwaitsVoters(voters),
                 ReplicaIssue::Lagging(node) => HealthIssue::Lagging(node),

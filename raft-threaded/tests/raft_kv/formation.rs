@@ -161,6 +161,10 @@ fn a_restored_node_with_a_list_answers_reads_and_lets_writes_wait_until_they_are
     }
     let data = format!("--data={}", cluster.nodes[0].data.display());
     done(&["restore", &data, &cluster.nodes[0].place(), &backup]);
+    // The node's own commands during a look at the data do not count as writes.
+    cluster.nodes[0].start();
+    check(&cluster, 0, "saved");
+    cluster.nodes[0].stop();
     give_list(&mut cluster, &["--form-cluster"]);
     cluster.nodes[0].start();
 
@@ -171,8 +175,8 @@ fn a_restored_node_with_a_list_answers_reads_and_lets_writes_wait_until_they_are
         "{refused}"
     );
     let to = cluster.nodes[0].to();
-    let status = done(&["status", "--json", "--to", &to]);
-    assert!(status.contains("awaits_voters"), "{status}");
+    let status = done(&["status", "--to", &to]);
+    assert!(status.contains("writes wait until"), "{status}");
     done(&["allow-writes", "--to", &to]);
     set(&cluster, 0, "allowed");
 }
@@ -227,6 +231,15 @@ fn a_failed_restore_keeps_empty_nodes_out_until_one_succeeds() {
         assert!(has_only_mark(&node.data), "{place} {file}");
     }
 
+    // A service manager has started the node once on its new disk.
+    fs::remove_dir_all(&node.data).unwrap();
+    raft_threaded::init_joiner(raft_core::NodeId(1), &node.data).unwrap();
+    let said = refused(&["restore", &data, &place, &backup]);
+    assert!(said.contains("empty it and try again"), "{said}");
+    let said = refusal_to_serve(&node.data, &["--form-cluster", &list]);
+    assert!(said.contains("delete the subfolder salvaging"), "{said}");
+
+    fs::remove_dir_all(&node.data).unwrap();
     done(&["restore", &data, &place, &backup]);
     assert!(!node.data.join("salvaging").exists());
     node.start();

@@ -217,7 +217,10 @@ fn a_waiting_node_names_the_address_and_the_cause_of_each_silent_one() {
     let expected = [
         "waiting for nodes 2, 3 to answer; ".to_string(),
         format!("node 2 at {}: Connection refused", nodes.address(two)),
-        format!("node 3 at {}: it runs without a list", nodes.address(three)),
+        format!(
+            "node 3 at {}: it has no list of peers",
+            nodes.address(three)
+        ),
     ];
     eventually("both causes", || {
         let why = nodes.servers[&one].status()?.no_leader?;
@@ -425,6 +428,8 @@ fn a_first_list_makes_writes_wait_only_if_the_import_has_taken_none() {
         assert_eq!(sum(&client).0, 0);
         if has_served {
             add(&client, 1);
+            let record = nodes.data(one).join("formation");
+            eventually("the record", || record.exists().then_some(()));
         }
         nodes.servers.clear();
         nodes.start(one);

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::action::{Action, Observation, TransferRefusal};
 use crate::entry::Payload;
-use crate::membership::change::{ChangeRefusal, ChangeWay, MembershipChange};
+use crate::membership::change::{ChangeRefusal, ChangeWay, MemberChange, MembershipChange};
 use crate::membership::configuration::Configuration;
 use crate::membership::versions::Versions;
 use crate::message::{ControlOutcome, Session};
@@ -188,6 +188,17 @@ impl Node {
         newcomers: &[(Member, Versions)],
     ) {
         let asker = Some(asker);
+        // New voters may take hours to catch up, and that is when an operator ends a wait for
+        // them. Their change ends as at a failover: they stay learners, and it can be repeated.
+        if change.changes == [MemberChange::AwaitVoters { voters: 0 }]
+            && self.log.configuration().awaited_voters > 0
+            && self.log.is_configuration_committed()
+            && let Some(leader) = self.role.as_leader_mut()
+        {
+            leader
+                .change
+                .take_if(|change| matches!(change.stage, Stage::CatchUp(_)));
+        }
         let old = self.log.configuration().clone();
         let new = match self.plan_change(change, newcomers) {
             Ok(new) if new != *old => new,

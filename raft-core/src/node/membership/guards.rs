@@ -68,18 +68,21 @@ impl Node {
     #[inline]
     pub(crate) fn why_writes_wait(&self) -> Option<Rejection> {
         let guards = self.guards();
+        if let Some(rival) = guards.rival {
+            return Some(Rejection::OtherCluster(rival));
+        }
         let configuration = self.log.configuration();
         let needed = configuration.awaited_voters.max(guards.awaited_voters);
         if needed > 0 {
             let found = u32::try_from(configuration.voters.len()).unwrap_or(u32::MAX);
             return Some(Rejection::AwaitsVoters { found, needed });
         }
-        guards.rival.map(Rejection::OtherCluster)
+        None
     }
 
     /// Returns whether the log begins with a snapshot that has made this node the only member, and
     /// has no later configuration.
-    fn is_alone_after_import(&self) -> bool {
+    pub(crate) fn is_alone_after_import(&self) -> bool {
         let base = self.log.base();
         base.index > Index(0)
             && base == self.log.configurations.latest_id()
@@ -96,18 +99,6 @@ impl Status<'_> {
     /// Returns whether the configuration is still that of an import or a restore.
     pub(crate) fn is_alone_after_import(&self) -> bool {
         self.node.0.is_alone_after_import()
-    }
-
-    /// Returns whether an import or a restore has made this cluster, and it took no command before
-    /// the present start.
-    pub(crate) fn is_unused_import(&self) -> bool {
-        let node = self.node.0;
-        let leader = node.role.as_leader();
-        let inherited = leader.map_or(self.last.index, |leader| leader.noop.previous());
-        // Without a command, each earlier start has appended only the first entry of its term.
-        let mut entries = (self.first.0..=inherited.0).map(Index);
-        let begins_term = |index: Index| node.log.term(index) != node.log.term(index.previous());
-        node.is_alone_after_import() && entries.all(begins_term)
     }
 
     /// Returns whether this store is on its way to becoming a voter, and its vote does not count

@@ -208,7 +208,8 @@ impl Node {
         let listed = Some(guards.found_cluster).filter(|found| *found != ClusterId::NONE);
         match self.occupied_by().or(listed) {
             Some(found) => Some(IdentityRefusal::Occupied { found }),
-            None => guards.is_bound.then_some(IdentityRefusal::Forming),
+            None if guards.is_bound => Some(IdentityRefusal::Forming),
+            None => guards.is_unasked.then_some(IdentityRefusal::TooEarly),
         }
     }
 

@@ -73,6 +73,9 @@ pub enum HealthIssue {
     /// The commands of its clients wait until the cluster has
     /// [this many voters](crate::Configuration::awaited_voters).
     AwaitsVoters(u32),
+    /// This listed node belongs to another cluster, and the own one has no majority of the list. So
+    /// it takes no writes, and its reads may lack those of the other cluster.
+    SplitOff(NodeId),
 }
 
 impl<S: StateMachine> Replica<S> {
@@ -124,8 +127,11 @@ impl<S: StateMachine> Replica<S> {
         if standing.is_none() && status.awaits_vote(now) {
             troubles.push(HealthIssue::NotVotingYet);
         }
-        if let Some(Rejection::AwaitsVoters { needed, .. }) = self.node.why_writes_wait() {
+        let wait = self.node.why_writes_wait();
+        if let Some(Rejection::AwaitsVoters { needed, .. }) = wait {
             troubles.push(HealthIssue::AwaitsVoters(needed));
+        } else if let Some(Rejection::OtherCluster(node)) = wait {
+            troubles.push(HealthIssue::SplitOff(node));
         }
         let others = [
             self.divergence().map(|_| HealthIssue::StatesDiffer),

@@ -144,6 +144,7 @@ impl<S: StateMachine> Replica<S> {
                     self.refuse(at, request, error);
                 }
             } else {
+                self.has_served_writes |= author == Author::Client;
                 self.propose_encoded(at, request, encoded, bound);
             }
         });

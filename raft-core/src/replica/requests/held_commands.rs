@@ -210,7 +210,10 @@ impl<S: StateMachine> Replica<S> {
                     break;
                 }
                 Some(error) => self.refuse(now, held.request, error),
-                None => self.propose_encoded(now, held.request, held.command, held.bound),
+                None => {
+                    self.has_served_writes |= held.author == Author::Client;
+                    self.propose_encoded(now, held.request, held.command, held.bound);
+                }
             }
         }
         // Later commands keep their place behind one that waits for the agreement.

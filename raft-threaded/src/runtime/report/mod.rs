@@ -205,6 +205,7 @@ fn cause_of_outage(troubles: Vec<HealthIssue>, view: &View<'_>) -> Option<String
             | HealthIssue::ReceivingSnapshot
             | HealthIssue::LessRoom(_)
             | HealthIssue::NotVotingYet
+            | HealthIssue::SplitOff(_)
             | HealthIssue::AwaitsVoters(_)
             | HealthIssue::OtherCluster(_)
             | HealthIssue::MissingEntry(_)

@@ -29,6 +29,8 @@ pub(super) struct FormationDriver<S: StateMachine> {
     options: Options,
     /// The record that the data folder had at the start.
     stored: Option<Vec<u8>>,
+    /// Whether an import has yet to record its first write without a list.
+    pub(super) lacks_record: bool,
     outlet: CallOutlet<S>,
     /// `None` until the program gives a list.
     formation: Option<Formation>,
@@ -42,6 +44,7 @@ impl<S: StateMachine> FormationDriver<S> {
     ) -> Self {
         Self {
             options,
+            lacks_record: stored.is_none(),
             stored,
             outlet,
             formation: None,
@@ -70,6 +73,13 @@ impl<S: SendMachine, F: Front<S>> Single<S, F> {
         }
         self.report_other_clusters();
         self.publish_report(io);
+    }
+
+    pub(super) fn record_use_without_list(&mut self, io: &mut Io) {
+        if let Some(record) = Formation::record_without_list(&self.replica) {
+            self.peers.lacks_record = false;
+            self.queue_snapshot_work(io, Work::Formation(record));
+        }
     }
 
     pub(super) fn on_formation_stored(&mut self, io: &mut Io, result: Result<(), DiskError>) {
@@ -111,6 +121,7 @@ impl<S: SendMachine, F: Front<S>> Single<S, F> {
             self.replica.known_versions(),
             self.peers.stored.as_deref(),
         )?);
+        self.peers.lacks_record = false;
         self.follow_list(io);
         // The guards are in force before the program goes on.
         self.poll_formation(io);
@@ -209,7 +220,7 @@ impl Question {
     fn ask(self, timeout: Duration) -> Result<Vec<u8>, String> {
         let cause = match self.inquiry.report_of(&self.address, timeout) {
             Ok(Some(report)) => return Ok(report),
-            Ok(None) => "it runs without a list of peers; give it the list".to_string(),
+            Ok(None) => "it has no list of peers yet; if that lasts, give it the list".to_string(),
             Err(AskError::Io(error)) if error.kind() == ErrorKind::ConnectionRefused => {
                 format!("{error}; start the node there, or correct the list")
             }

@@ -328,6 +328,9 @@ impl<S: SendMachine, F: Front<S>> LocalReplicas for Single<S, F> {
         if self.peers.next_deadline().is_some_and(|due| due <= io.now) {
             self.poll_formation(io);
         }
+        if self.peers.lacks_record {
+            self.record_use_without_list(io);
+        }
         // Tick last, so that a message from the leader that has arrived prevents an election timeout.
         let deadline = self.replica.next_deadline();
         if deadline.is_some_and(|due| due <= io.now) {

@@ -147,6 +147,7 @@ impl Flags {
                 | HealthIssue::MachineHangs
                 | HealthIssue::Loading
                 | HealthIssue::NotVotingYet
+                | HealthIssue::SplitOff(_)
                 | HealthIssue::AwaitsVoters(_)
                 | HealthIssue::OtherCluster(_)
                 | HealthIssue::MissingEntry(_) => {}

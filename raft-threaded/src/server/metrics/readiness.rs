@@ -79,6 +79,7 @@ pub(crate) fn caveat(troubles: &[HealthIssue]) -> Option<&HealthIssue> {
         | HealthIssue::Loading
         | HealthIssue::RestoreFails(_)
         | HealthIssue::NotVotingYet
+        | HealthIssue::SplitOff(_)
         | HealthIssue::RefusesClients => false,
     })
 }
@@ -124,6 +125,7 @@ fn explain(trouble: &HealthIssue, status: &ServerStatus) -> String {
         ),
         HealthIssue::Twin(_)
         | HealthIssue::NotVotingYet
+        | HealthIssue::SplitOff(_)
         | HealthIssue::AwaitsVoters(_)
         | HealthIssue::OtherCluster(_)
         | HealthIssue::MissingEntry(_)

@@ -225,7 +225,7 @@ pub fn init_if_empty(node: NodeId, data: &Path) -> Result<Identity, StartError> 
         check_parent(data)?;
         return init_joiner(node, data);
     };
-    // Release 0.1.2 created empty stores beside the mark.
+    // The empty store may be older than the restore.
     if identity.cluster == ClusterId::NONE {
         check_no_salvage(data)?;
     }

@@ -15,12 +15,13 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+use raft_core::ClusterId;
 use raft_core::collections::sort_by_key;
 use raft_core::wal::{Disk, RecoveryError};
 
 use crate::storage::disk::file::FileDisk;
 use crate::storage::disk::private;
-use crate::storage::folder::{NOBODYS, check_names, is_log, is_witness};
+use crate::storage::folder::{NOBODYS, check_names, identity_of, is_log, is_witness};
 use crate::types::error::{IMPORTING, SALVAGING, StartError};
 
 /// The list in a temporary folder: the names of the store's files, in the order of their moves.
@@ -31,11 +32,11 @@ const MOVES: &str = "moves";
 ///
 /// [`import`](crate::import) and [`restore_backup`](crate::restore_backup) do this as their first
 /// step. Call it before steps of your own that can fail, such as opening or downloading the data.
-/// The folder of a node stays unchanged, and those calls refuse it.
+/// The folder of a member stays unchanged, and those calls refuse it.
 ///
 /// # Errors
 ///
-/// If the folder cannot be created, is in use, or has other files.
+/// If the folder cannot be created, is in use, or has other files or an empty node.
 pub fn mark_unfinished(data: &Path) -> Result<(), StartError> {
     if has_interrupted_import(data) {
         return Ok(());
@@ -72,6 +73,15 @@ pub(crate) struct Target<'a> {
 impl<'a> Target<'a> {
     /// Claims and marks a folder for a salvage or a restore.
     pub(crate) fn claim(folder: &'a Path) -> Result<Self, StartError> {
+        // A node that has started once on its new disk would go on to form an empty cluster.
+        if identity_of(folder).is_ok_and(|found| found.cluster == ClusterId::NONE) {
+            let failed = |error| StartError::data(folder, error);
+            FileDisk::create_directory(&folder.join(SALVAGING)).map_err(failed)?;
+            return Err(failed(io::Error::other(format!(
+                "it belongs to a node without a cluster; empty it and try again, or delete the \
+                 subfolder {SALVAGING} to give up"
+            ))));
+        }
         Self::claim_with(folder, SALVAGING)
     }
 
@@ -239,7 +249,7 @@ mod tests {
 
     use super::*;
     use crate::storage::folder::backup::{restore_backup, small_log};
-    use crate::storage::folder::{identity_of, init_if_empty, init_joiner, open};
+    use crate::storage::folder::{init_if_empty, init_joiner, open};
     use crate::storage::identity::{identity_in, new_member};
 
     /// Copies of a folder, as crashes leave it.

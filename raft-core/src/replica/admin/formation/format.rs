@@ -1,7 +1,7 @@
 //! The formats of a formation: the durable record, and the report to other nodes.
 //!
 //! Both are a byte with the version, the encoded fields, and a CRC-32 of these. Version 2 of the
-//! record adds an index. A blank store has none and writes version 1, which 0.1.2 needs to start.
+//! record adds two fields. A blank store needs neither and writes version 1, which 0.1.2 needs to start.
 
 use alloc::collections::BTreeSet;
 use alloc::string::String;
@@ -15,7 +15,7 @@ use crate::membership::versions::Versions;
 use crate::types::{ClusterId, Index, Member, NodeId, StorageId};
 
 const FIRST_VERSION: u8 = 1;
-const RECORD_WITH_INDEX: u8 = 2;
+const RECORD_OF_MEMBER: u8 = 2;
 
 /// The parameters of the hash function FNV-1a with 128 bits.
 const FNV_OFFSET_BASIS: u128 = 0x6c62_272e_07bb_0142_62b8_2175_6295_c58d;
@@ -42,6 +42,9 @@ pub(super) struct Record {
     /// must not be learned from the log again.
     #[serde(skip)]
     pub(super) learned_until: Index,
+    /// Whether `Input::Solo` has made this store a cluster of its own.
+    #[serde(skip)]
+    pub(super) is_solo: bool,
 }
 
 impl Record {
@@ -53,6 +56,7 @@ impl Record {
             has_seen_cluster: false,
             past_voters: BTreeSet::new(),
             learned_until: Index(0),
+            is_solo: false,
         }
     }
 
@@ -60,15 +64,16 @@ impl Record {
         if self.learned_until == Index(0) {
             return encode(FIRST_VERSION, self);
         }
-        encode(RECORD_WITH_INDEX, &(self, self.learned_until))
+        encode(RECORD_OF_MEMBER, &(self, self.learned_until, self.is_solo))
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
-        let Some((record, learned_until)) = decode(RECORD_WITH_INDEX, bytes) else {
+        let Some((record, learned_until, is_solo)) = decode(RECORD_OF_MEMBER, bytes) else {
             return decode(FIRST_VERSION, bytes);
         };
         Some(Self {
             learned_until,
+            is_solo,
             ..record
         })
     }
@@ -168,6 +173,7 @@ mod tests {
             has_seen_cluster: false,
             past_voters: [NodeId(3)].into(),
             learned_until: Index(0),
+            is_solo: false,
         }
     }
 
@@ -188,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn version_2_appends_the_index() {
+    fn version_2_appends_two_fields() {
         let learned_until = Index(9);
         let record = Record {
             learned_until,
@@ -197,7 +203,7 @@ mod tests {
         let bytes = record.encode();
         assert_eq!(
             bytes[..bytes.len() - 4],
-            [2, 1, 1, 1, 2, 1, 1, 2, 2, 0, 1, 3, 9]
+            [2, 1, 1, 1, 2, 1, 1, 2, 2, 0, 1, 3, 9, 0]
         );
         assert_eq!(Record::decode(&bytes), Some(record));
     }

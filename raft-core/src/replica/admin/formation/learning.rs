@@ -7,7 +7,7 @@ use crate::membership::guards::Guards;
 use crate::node::Status;
 use crate::types::{ClusterId, NodeId, Term};
 
-use super::format::{Record, Report, Seats};
+use super::format::{self, Record, Report, Seats};
 use super::wait::FormationWait;
 use super::{Formation, is_blank};
 
@@ -23,6 +23,7 @@ impl Formation {
         self.record.is_new |= is_blank(status);
         // Only a member can have raised the term.
         self.record.has_seen_cluster |= is_blank(status) && status.term > Term(0);
+        self.record.is_solo |= has_gone_solo(status);
         self.learn_past_voters(status);
         if status.configured.index <= status.commit_index {
             if !status.is_alone_after_import() {
@@ -53,6 +54,10 @@ impl Formation {
 
     /// Learns from the reports that a member of a cluster has received.
     pub(super) fn learn_from_members(&mut self, status: &Status<'_>, reports: &[(NodeId, Report)]) {
+        let own_list = format::hash(&self.list.nodes);
+        let mut answers = reports.iter().map(|(_, report)| report);
+        self.shares_list = answers
+            .any(|report| report.cluster == status.identity.cluster && report.list == own_list);
         for (node, report) in reports {
             let is_of_own_cluster = report.cluster == status.identity.cluster;
             // A detached store that was kept would bring back the nodes that all have forgotten.
@@ -75,13 +80,14 @@ impl Formation {
     pub(super) fn update_guards(&mut self, status: &Status<'_>) {
         let own = status.identity.member;
         // A past voter that is a learner now was demoted, and stays so.
-        let is_to_vote =
-            status.configuration.is_voter(own) || !self.record.past_voters.contains(&own.node);
+        let will_be_promoted = self.shares_list && !self.record.past_voters.contains(&own.node);
+        let is_to_vote = status.configuration.is_voter(own) || will_be_promoted;
         let wait = self.waiting_for(status);
         let goes_on = wait.is_some_and(|wait| !wait.advises_init());
         let found_cluster = wait.and_then(FormationWait::cluster);
         self.guards = Guards {
             is_bound: goes_on && self.record.seats.is_some(),
+            is_unasked: is_blank(status) && !self.has_asked,
             found_cluster: found_cluster.unwrap_or(ClusterId::NONE),
             seeks_vote: self.list.forms_cluster && self.record.is_new && is_to_vote,
             awaited_voters: self.awaited_voters,
@@ -115,7 +121,22 @@ impl Formation {
         let voters = status.configuration.voters.iter();
         let listed = voters.filter(|voter| self.list.address(voter.node).is_some());
         let has_majority = listed.count() >= self.list.majority() as usize;
-        // After `Solo`, an operator has chosen this cluster. An import has a wait of its own.
-        (!has_majority && !status.term.follows_recovery()).then_some(rival)
+        // An operator has chosen this cluster with `Solo`. Those that joined it have only its term
+        // as evidence.
+        let has_joiners = status.configuration.voters.len() > 1;
+        let is_chosen = self.record.is_solo || (has_joiners && status.term.follows_recovery());
+        (!has_majority && !is_chosen).then_some(rival)
     }
+}
+
+/// Returns whether the log shows that this store became the only voter without having been a member.
+fn has_gone_solo(status: &Status<'_>) -> bool {
+    let own = status.identity.member;
+    let mut configurations = status.committed_configurations().map(|(_, known)| known);
+    // `Init` follows a configuration without voters, and an import follows none.
+    let follows_cluster = configurations
+        .find(|earlier| !earlier.voters.is_empty())
+        .is_some_and(|first| !first.contains(own));
+    let first_with_own = configurations.find(|later| later.contains(own));
+    follows_cluster && first_with_own.is_some_and(|first| first.voters.iter().eq([&own]))
 }

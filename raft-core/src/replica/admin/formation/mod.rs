@@ -26,6 +26,7 @@ use crate::membership::peer_list::{PeerList, PeerListError};
 use crate::membership::versions::Versions;
 use crate::node::Status;
 use crate::options::Options;
+use crate::replica::{Replica, StateMachine};
 use crate::types::{ClusterId, Member, NodeId, Span, Time};
 use crate::wal::DiskError;
 
@@ -71,6 +72,11 @@ pub struct Formation {
     in_other_clusters: Vec<NodeId>,
     /// The voters that a new import needs, until its configuration has that number.
     awaited_voters: u32,
+    /// Whether a round has ended since the start.
+    has_asked: bool,
+    /// Whether a member with the same list has answered the last round. Only such a leader makes
+    /// this node a voter.
+    shares_list: bool,
     guards: Guards,
     /// The guards that the node has.
     given_guards: Option<Guards>,
@@ -164,15 +170,17 @@ impl Formation {
         if stored.is_some() && decoded.is_none() && is_blank(status) {
             return Err(PeerListError::DamagedRecord);
         }
-        // With a record, it had a list before, so this one may be a longer one.
+        // With a record, it had a list before, or has served without one.
         let is_first_list = decoded.as_ref().is_none_or(|old| old.store != own.store);
-        let must_wait = is_first_list && status.is_unused_import() && list.majority() > 1;
+        let must_wait = is_first_list && status.is_alone_after_import() && list.majority() > 1;
         let durable = decoded.unwrap_or(Record::empty(own.store));
         let mut formation = Self {
             own_node: own.node,
             awaited_voters: if must_wait { list.majority() } else { 0 },
             guards: Guards::NONE,
             given_guards: None,
+            has_asked: false,
+            shares_list: true,
             unconfirmed: list.iter().map(|(node, _)| node).collect(),
             list,
             versions,
@@ -206,6 +214,14 @@ impl Formation {
             ..Guards::NONE
         };
         (is_own && record.seats.is_some()).then_some(Input::Guard(guards))
+    }
+
+    /// Returns the record to store for an imported replica that has taken a write without a list.
+    /// A later list then makes no write wait.
+    #[must_use]
+    pub fn record_without_list<S: StateMachine>(replica: &Replica<S>) -> Option<Vec<u8>> {
+        let is_due = replica.has_served_writes && replica.node.is_alone_after_import();
+        is_due.then(|| Record::empty(replica.identity().member.store).encode())
     }
 
     /// Returns the present answer to the question of another node.
@@ -311,6 +327,7 @@ impl Formation {
         let reports: Vec<(NodeId, Report)> = decoded
             .filter_map(|(node, report)| Some((node, report?)))
             .collect();
+        self.has_asked = true;
         self.observe(status);
         let step = if is_blank(status) {
             self.create(status, reports)

@@ -10,6 +10,15 @@ use crate::clock::sleep;
 use crate::failure::Failure;
 use crate::request::{STATUS_TIMEOUT, ask_status};
 
+/// The troubles that no other row shows.
+const WARNINGS: [&str; 5] = [
+    "slow_links",
+    "not_voting_yet",
+    "awaits_voters",
+    "split_off",
+    "other_cluster",
+];
+
 /// Arguments of `status`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -156,8 +165,8 @@ fn details(status: &Value, now: u64) -> Vec<(&'static str, String)> {
         text("snapshot_failure").map(|why| format!("fail, so that the log grows: {why}"));
     rows.extend(snapshots.map(|trouble| ("snapshots", trouble)));
     let troubles = status["troubles"].as_array().into_iter().flatten();
-    let slow_links = troubles.filter(|trouble| trouble["kind"] == "slow_links");
-    rows.extend(slow_links.map(|trouble| ("warning", shown(&trouble["text"], "slow links"))));
+    let warnings = troubles.filter(|trouble| WARNINGS.iter().any(|kind| trouble["kind"] == *kind));
+    rows.extend(warnings.map(|trouble| ("warning", shown(&trouble["text"], "not known"))));
     rows.extend(space(&status["space"]).map(|space| ("disk space", space)));
     if let Some(memory) = number("memory_bytes") {
         let limit = number("memory_limit_bytes");

@@ -236,7 +236,7 @@ fn prepare(
         );
         return Ok(());
     }
-    // Release 0.1.2 may have created an empty store beside an unfinished restore.
+    // An empty store may stand beside an unfinished restore.
     if let (Ok(identity), IfEmpty::FollowList) = (&found, if_empty)
         && identity.cluster == ClusterId::NONE
     {

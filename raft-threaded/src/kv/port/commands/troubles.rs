@@ -69,6 +69,7 @@ const fn verdict(trouble: &HealthIssue) -> (&'static str, bool) {
         HealthIssue::WritesFail(_) => ("writes_fail", true),
         HealthIssue::StatesDiffer(_) => ("states_differ", true),
         HealthIssue::OtherCluster(_) => ("other_cluster", true),
+        HealthIssue::SplitOff(_) => ("split_off", true),
         HealthIssue::NotVotingYet => ("not_voting_yet", true),
         HealthIssue::AwaitsVoters(_) => ("awaits_voters", true),
         HealthIssue::SnapshotsFail(_) => ("snapshots_fail", true),
