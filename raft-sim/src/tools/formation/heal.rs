@@ -53,19 +53,24 @@ impl World {
                 outcome = outcome.max(self.operate());
             }
         }
-        let describe = |machine: &Machine| {
-            let members = machine
-                .status()
-                .map(|status| format!("{:?}", status.configuration));
-            format!(
-                "{:?}: {members:?}, {:?}",
-                machine.member,
-                machine.waiting_for()
-            )
-        };
-        let nodes: Vec<String> = self.machines.iter().map(describe).collect();
-        self.checker.fail(Rule::Completes, nodes.join("\n"));
+        self.fail_to_complete("the cluster");
         outcome
+    }
+
+    /// Reports that a goal was not reached in time, with the state of each node.
+    pub(super) fn fail_to_complete(&mut self, goal: &str) {
+        let mut text = format!("{goal} is not complete");
+        for machine in &self.machines {
+            let server = machine.server.as_ref();
+            let troubles = server.map(|server| server.troubles(self.now));
+            let members = machine.status().map(|status| status.configuration);
+            let wait = machine.waiting_for();
+            text += &format!(
+                "\n{:?}: {members:?}, {troubles:?}, {wait:?}",
+                machine.member
+            );
+        }
+        self.checker.fail(Rule::Completes, text);
     }
 
     pub(super) fn run_for(&mut self, span: Span) {

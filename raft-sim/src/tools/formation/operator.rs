@@ -176,8 +176,7 @@ impl World {
             }
             self.run_for(seconds(1));
         }
-        let text = format!("{goal} does not end");
-        self.checker.fail(Rule::Completes, text);
+        self.fail_to_complete(goal);
     }
 
     fn are_ready(&self, machines: &[Machine]) -> bool {

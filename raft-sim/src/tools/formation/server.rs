@@ -118,16 +118,22 @@ impl Server {
         self.replica.handle(Event { at, input });
     }
 
+    pub(super) fn troubles(&self, now: Time) -> Vec<HealthIssue> {
+        self.replica.troubles(now, seconds(120))
+    }
+
     /// Returns whether a probe finds the node ready. It is up to date, as a read would prove.
     pub(super) fn is_ready(&self, now: Time) -> bool {
         let is_warning = |trouble: &HealthIssue| {
             matches!(
                 trouble,
-                HealthIssue::Lagging(_) | HealthIssue::SlowLinks | HealthIssue::AwaitsVoters(_)
+                HealthIssue::Lagging(_)
+                    | HealthIssue::SnapshotsFail
+                    | HealthIssue::SlowLinks
+                    | HealthIssue::AwaitsVoters(_)
             )
         };
-        let troubles = self.replica.troubles(now, seconds(120));
-        troubles.iter().all(is_warning) && self.replica.staleness(now).is_some()
+        self.troubles(now).iter().all(is_warning) && self.replica.staleness(now).is_some()
     }
 
     /// Returns whether the node has a cluster or has met one, and has nothing left to store. This

@@ -136,6 +136,13 @@ impl Round<'_> {
             self.check_agreement()?;
             return Err(FormationWait::Creation(unbound));
         }
+        // A lost disk may have had a cluster of its own. Only answers that were asked for after the
+        // loss are sure to tell whether a node has seen it.
+        let is_news = |store| !seats.contains(&store) && !self.earlier.contains(&store);
+        let replaced = self.nodes_where(|report| is_news(report.member));
+        if !replaced.is_empty() {
+            return Err(FormationWait::Creation(replaced));
+        }
         Ok(())
     }
 

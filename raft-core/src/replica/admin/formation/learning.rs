@@ -52,12 +52,16 @@ impl Formation {
         record.has_seen_cluster = true;
     }
 
+    /// Notes whether a member has the same list. While lists change, one such member is enough.
+    pub(super) fn compare_lists(&mut self, reports: &[(NodeId, Report)]) {
+        let own_list = format::hash(&self.list.nodes);
+        for (_, report) in reports.iter().filter(|(_, report)| !report.is_blank()) {
+            self.shares_list = self.shares_list.max(Some(report.list == own_list));
+        }
+    }
+
     /// Learns from the reports that a member of a cluster has received.
     pub(super) fn learn_from_members(&mut self, status: &Status<'_>, reports: &[(NodeId, Report)]) {
-        let own_list = format::hash(&self.list.nodes);
-        let mut answers = reports.iter().map(|(_, report)| report);
-        self.shares_list = answers
-            .any(|report| report.cluster == status.identity.cluster && report.list == own_list);
         for (node, report) in reports {
             let is_of_own_cluster = report.cluster == status.identity.cluster;
             // A detached store that was kept would bring back the nodes that all have forgotten.
@@ -80,14 +84,15 @@ impl Formation {
     pub(super) fn update_guards(&mut self, status: &Status<'_>) {
         let own = status.identity.member;
         // A past voter that is a learner now was demoted, and stays so.
-        let will_be_promoted = self.shares_list && !self.record.past_voters.contains(&own.node);
+        let will_be_promoted =
+            self.shares_list != Some(false) && !self.record.past_voters.contains(&own.node);
         let is_to_vote = status.configuration.is_voter(own) || will_be_promoted;
         let wait = self.waiting_for(status);
         let goes_on = wait.is_some_and(|wait| !wait.advises_init());
         let found_cluster = wait.and_then(FormationWait::cluster);
         self.guards = Guards {
             is_bound: goes_on && self.record.seats.is_some(),
-            is_unasked: is_blank(status) && !self.has_asked,
+            is_unasked: is_blank(status) && self.last_answers.is_none(),
             found_cluster: found_cluster.unwrap_or(ClusterId::NONE),
             seeks_vote: self.list.forms_cluster && self.record.is_new && is_to_vote,
             awaited_voters: self.awaited_voters,

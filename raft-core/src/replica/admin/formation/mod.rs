@@ -72,11 +72,11 @@ pub struct Formation {
     in_other_clusters: Vec<NodeId>,
     /// The voters that a new import needs, until its configuration has that number.
     awaited_voters: u32,
-    /// Whether a round has ended since the start.
-    has_asked: bool,
-    /// Whether a member with the same list has answered the last round. Only such a leader makes
-    /// this node a voter.
-    shares_list: bool,
+    /// The stores that have answered the last round, once one has ended.
+    last_answers: Option<Vec<Member>>,
+    /// Whether a member has had the same list, once one has answered. Only such a leader makes this
+    /// node a voter.
+    shares_list: Option<bool>,
     guards: Guards,
     /// The guards that the node has.
     given_guards: Option<Guards>,
@@ -103,6 +103,8 @@ struct Round<'a> {
     own: Report,
     /// The reports of the other listed nodes.
     reports: BTreeMap<NodeId, Report>,
+    /// The stores that have answered the round before.
+    earlier: &'a [Member],
     /// A listed node, and another one that has answered at its address.
     misplaced: Option<(NodeId, NodeId)>,
 }
@@ -179,8 +181,8 @@ impl Formation {
             awaited_voters: if must_wait { list.majority() } else { 0 },
             guards: Guards::NONE,
             given_guards: None,
-            has_asked: false,
-            shares_list: true,
+            last_answers: None,
+            shares_list: None,
             unconfirmed: list.iter().map(|(node, _)| node).collect(),
             list,
             versions,
@@ -327,7 +329,8 @@ impl Formation {
         let reports: Vec<(NodeId, Report)> = decoded
             .filter_map(|(node, report)| Some((node, report?)))
             .collect();
-        self.has_asked = true;
+        let stores = reports.iter().map(|(_, report)| report.member).collect();
+        self.compare_lists(&reports);
         self.observe(status);
         let step = if is_blank(status) {
             self.create(status, reports)
@@ -335,6 +338,7 @@ impl Formation {
             self.learn_from_members(status, &reports);
             self.change_members(now, status, reports)
         };
+        self.last_answers = Some(stores);
         self.update_guards(status);
         step
     }
@@ -406,6 +410,7 @@ impl Formation {
         Round {
             list: &self.list,
             own: self.own_report(status),
+            earlier: self.last_answers.as_deref().unwrap_or_default(),
             misplaced: misplaced.map(|(node, report)| (*node, report.member.node)),
             reports: reports.into_iter().filter(is_expected).collect(),
         }
