@@ -262,8 +262,8 @@ pub enum Rejection {
     /// This listed node belongs to another cluster, and the own one has no majority of the list.
     #[error(
         "writes wait, because the listed node {0} belongs to another cluster, and this cluster has \
-         no majority of the list; start the nodes of the wrong cluster empty, correct the list, or \
-         choose this cluster with `solo`"
+         no majority of the list; start the nodes of the wrong cluster empty, or correct the list; \
+         if the other cluster has stopped for good, restart this node"
     )]
     OtherCluster(NodeId),
 }

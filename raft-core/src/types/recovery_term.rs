@@ -34,12 +34,6 @@ impl Term {
         }
     }
 
-    /// Returns whether a recovery has provided this term or an earlier one. Other clusters begin
-    /// below 2^31, and the calendar has been above this limit since the first day of 1970.
-    pub(crate) const fn follows_recovery(self) -> bool {
-        self.0 > u32::MAX as u64
-    }
-
     /// Returns the term for a time. Microseconds stay below 2^53 for centuries, so JSON and metrics
     /// keep every digit.
     pub(crate) fn of_calendar(since_1970: Duration) -> Self {

@@ -1,7 +1,7 @@
 //! Whole clusters that run themselves from a list of peers. `formation.rs` has single rounds.
 
 use raft_core::replica::{Admin, FormationWait, HealthIssue, RequestError};
-use raft_core::{ClusterId, Input, MemberChange, NodeId, Rejection, StorageId, Term};
+use raft_core::{ClusterId, Input, MemberChange, NodeId, Rejection, Term};
 
 use super::listed_nodes::Nodes;
 
@@ -242,16 +242,7 @@ fn writes_wait_after_an_import_until_a_majority_of_the_list_votes() {
 fn an_operator_a_shorter_list_or_solo_ends_the_wait_for_good() {
     let lift = |nodes: &mut Nodes| nodes.change(1, [MemberChange::AwaitVoters { voters: 0 }]);
     let shorten = |nodes: &mut Nodes| nodes.start(1, 1);
-    let solo = |nodes: &mut Nodes| {
-        let input = Input::Solo {
-            request: nodes.request(),
-            expect: nodes.status(1).identity.cluster,
-            cluster: ClusterId(9),
-            store: StorageId(999),
-            term_min: Term(0),
-        };
-        nodes.tell(1, input);
-    };
+    let solo = |nodes: &mut Nodes| nodes.solo(1);
     for end in [lift, shorten, solo] {
         let mut nodes = Nodes::default();
         nodes.import(1);
@@ -294,6 +285,14 @@ fn clusters_without_a_majority_of_their_common_list_take_no_writes() {
     nodes.change(3, [MemberChange::AwaitVoters { voters: 0 }]);
     assert_eq!(nodes.write(3, 6), other(1));
     assert_eq!(nodes.troubles(3), [HealthIssue::SplitOff(NodeId(1))]);
+
+    // A restart opens no window.
+    nodes.start(1, 3);
+    nodes.poll_once(1);
+    assert_eq!(
+        nodes.troubles(1).pop(),
+        Some(HealthIssue::SplitOff(NodeId(2)))
+    );
 
     // With a majority, a cluster goes on beside the one that is left.
     nodes.start_empty(2, 3);
@@ -338,4 +337,28 @@ fn a_learner_that_the_voters_do_not_list_has_no_trouble() {
     nodes.run_seconds(2);
     nodes.change(leader, [MemberChange::AddLearner { member, address }]);
     nodes.run_until("a ready learner", |nodes| nodes.troubles(4).is_empty());
+}
+
+/// Regression: the term of a restore was taken for that of `Solo`, once a node had joined.
+#[test]
+fn a_minority_with_joiners_takes_writes_beside_another_cluster_only_after_solo() {
+    let mut nodes = Nodes::default();
+    nodes.import(1);
+    nodes.start(1, 5);
+    nodes.start_empty(2, 5);
+    nodes.wait_for_voters(2);
+    nodes.change(1, [MemberChange::AwaitVoters { voters: 0 }]);
+    nodes.import(3);
+    nodes.start(3, 5);
+    nodes.run_seconds(5);
+    let refusal = Rejection::OtherCluster(NodeId(3));
+    assert_eq!(nodes.write(2, 6), Err(refusal.into()));
+
+    nodes.solo(1);
+    nodes.stop(3);
+    nodes.start_empty(2, 5);
+    nodes.wait_for_voters(2);
+    nodes.start(3, 5);
+    nodes.run_seconds(5);
+    assert_eq!(nodes.write(2, 6), Ok(()));
 }

@@ -11,7 +11,7 @@ use raft_core::wal::{SnapshotStore, Wal, WalOptions};
 use raft_core::{
     Action, ClusterId, Configuration, Envelope, Event, GroupId, Identity, Input, Member,
     MemberChange, MembershipChange, NodeId, Options, PeerList, RequestId, RoleKind, Span, Status,
-    StorageId, Time,
+    StorageId, Term, Time,
 };
 use raft_sim::MemoryDisk;
 
@@ -174,6 +174,17 @@ impl Nodes {
             cluster: ClusterId(0xa0 + u128::from(node)),
             store: StorageId(self.request().0.into()),
             address: format!("db{node}"),
+        };
+        self.tell(node, input);
+    }
+
+    pub(super) fn solo(&mut self, node: u64) {
+        let input = Input::Solo {
+            request: self.request(),
+            expect: self.status(node).identity.cluster,
+            cluster: ClusterId(0xb0 + u128::from(node)),
+            store: StorageId(self.request().0.into()),
+            term_min: Term(0),
         };
         self.tell(node, input);
     }

@@ -190,7 +190,7 @@ impl Node {
         let asker = Some(asker);
         // New voters may take hours to catch up, and that is when an operator ends a wait for
         // them. Their change ends as at a failover: they stay learners, and it can be repeated.
-        if change.changes == [MemberChange::AwaitVoters { voters: 0 }]
+        if *change == MembershipChange::new([MemberChange::AwaitVoters { voters: 0 }])
             && self.log.configuration().awaited_voters > 0
             && self.log.is_configuration_committed()
             && let Some(leader) = self.role.as_leader_mut()

@@ -1,7 +1,7 @@
 //! RESP errors for requests that were not carried out, with and without a session.
 
 use raft_core::replica::{RequestError, Serial};
-use raft_core::{ChangeRefusal, Rejection, TransferRefusal};
+use raft_core::{ChangeRefusal, IdentityRefusal, Rejection, TransferRefusal};
 
 use crate::base::disk_limit::DiskLimit;
 use crate::kv::resp::Reply;
@@ -59,6 +59,7 @@ fn explain(error: &RequestError) -> String {
             Rejection::Busy(_)
             | Rejection::Transferring
             | Rejection::Change(ChangeRefusal::InProgress | ChangeRefusal::TooEarly)
+            | Rejection::Identity(IdentityRefusal::TooEarly)
             | Rejection::Transfer(TransferRefusal::InProgress) => "BUSY",
             Rejection::StorageFull | Rejection::OwnStorageFull => "MISCONF",
             // The target may have been told to lead, and still do so.

@@ -5,7 +5,7 @@
 
 use raft_core::remote::{self, AdminRequest, Response};
 use raft_core::replica::RequestError;
-use raft_core::{ChangeRefusal, Outcome, Rejection, TransferRefusal};
+use raft_core::{ChangeRefusal, IdentityRefusal, Outcome, Rejection, TransferRefusal};
 
 use crate::runtime::request::{AdminOp, AdminOutcome, LeaderOp, LocalOp, MemberOp};
 use crate::types::error::ClientError;
@@ -92,6 +92,7 @@ pub(super) const fn failure(error: &ClientError) -> Failure {
     };
     match rejection {
         Rejection::Change(ChangeRefusal::TooEarly)
+        | Rejection::Identity(IdentityRefusal::TooEarly)
         | Rejection::Transfer(TransferRefusal::InProgress) => Failure::NotDone,
         Rejection::Change(_) | Rejection::Transfer(_) | Rejection::Identity(_) => Failure::Refused,
         Rejection::NotLeader { .. }

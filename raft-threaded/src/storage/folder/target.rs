@@ -73,8 +73,12 @@ pub(crate) struct Target<'a> {
 impl<'a> Target<'a> {
     /// Claims and marks a folder for a salvage or a restore.
     pub(crate) fn claim(folder: &'a Path) -> Result<Self, StartError> {
+        let found = match identity_of(folder) {
+            Err(error @ StartError::InUse { .. }) => return Err(error),
+            found => found,
+        };
         // A node that has started once on its new disk would go on to form an empty cluster.
-        if identity_of(folder).is_ok_and(|found| found.cluster == ClusterId::NONE) {
+        if found.is_ok_and(|found| found.cluster == ClusterId::NONE) {
             let failed = |error| StartError::data(folder, error);
             FileDisk::create_directory(&folder.join(SALVAGING)).map_err(failed)?;
             return Err(failed(io::Error::other(format!(

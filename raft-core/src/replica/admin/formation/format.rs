@@ -1,7 +1,7 @@
 //! The formats of a formation: the durable record, and the report to other nodes.
 //!
 //! Both are a byte with the version, the encoded fields, and a CRC-32 of these. Version 2 of the
-//! record adds two fields. A blank store needs neither and writes version 1, which 0.1.2 needs to start.
+//! record adds the fields of a member. A blank store writes version 1, which 0.1.2 needs to start.
 
 use alloc::collections::BTreeSet;
 use alloc::string::String;
@@ -42,9 +42,13 @@ pub(super) struct Record {
     /// must not be learned from the log again.
     #[serde(skip)]
     pub(super) learned_until: Index,
-    /// Whether `Input::Solo` has made this store a cluster of its own.
+    /// Whether `Input::Solo` has made the cluster of this store.
     #[serde(skip)]
     pub(super) is_solo: bool,
+    /// The node of another cluster beside which this one takes no writes. It counts after a restart
+    /// until the first round has ended.
+    #[serde(skip)]
+    pub(super) rival: Option<NodeId>,
 }
 
 impl Record {
@@ -57,23 +61,27 @@ impl Record {
             past_voters: BTreeSet::new(),
             learned_until: Index(0),
             is_solo: false,
+            rival: None,
         }
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {
-        if self.learned_until == Index(0) {
+        let of_member = (self.learned_until, self.is_solo, self.rival);
+        if of_member == (Index(0), false, None) {
             return encode(FIRST_VERSION, self);
         }
-        encode(RECORD_OF_MEMBER, &(self, self.learned_until, self.is_solo))
+        encode(RECORD_OF_MEMBER, &(self, of_member))
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
-        let Some((record, learned_until, is_solo)) = decode(RECORD_OF_MEMBER, bytes) else {
+        let Some((record, (learned_until, is_solo, rival))) = decode(RECORD_OF_MEMBER, bytes)
+        else {
             return decode(FIRST_VERSION, bytes);
         };
         Some(Self {
             learned_until,
             is_solo,
+            rival,
             ..record
         })
     }
@@ -93,7 +101,8 @@ pub(super) struct Report {
     pub(super) replaces_lost: bool,
     /// As in its durable record.
     pub(super) is_new: bool,
-    /// As in its durable record, while it has no cluster.
+    /// As in its durable record, while it has no cluster. Version 1 has no room for `is_solo`, so a
+    /// member says that with an empty list here.
     pub(super) seats: Option<Seats>,
     pub(super) has_seen_cluster: bool,
     pub(super) past_voters: BTreeSet<NodeId>,
@@ -108,6 +117,11 @@ impl Report {
 
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
         decode(FIRST_VERSION, bytes)
+    }
+
+    /// Returns whether `Input::Solo` has made its cluster.
+    pub(super) fn is_solo(&self) -> bool {
+        self.seats.as_ref().is_some_and(Vec::is_empty)
     }
 
     /// Returns the seats to which the store is bound, unless it is only their witness.
@@ -174,6 +188,7 @@ mod tests {
             past_voters: [NodeId(3)].into(),
             learned_until: Index(0),
             is_solo: false,
+            rival: None,
         }
     }
 
@@ -194,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn version_2_appends_two_fields() {
+    fn version_2_appends_the_fields_of_a_member() {
         let learned_until = Index(9);
         let record = Record {
             learned_until,
@@ -203,7 +218,7 @@ mod tests {
         let bytes = record.encode();
         assert_eq!(
             bytes[..bytes.len() - 4],
-            [2, 1, 1, 1, 2, 1, 1, 2, 2, 0, 1, 3, 9, 0]
+            [2, 1, 1, 1, 2, 1, 1, 2, 2, 0, 1, 3, 9, 0, 0]
         );
         assert_eq!(Record::decode(&bytes), Some(record));
     }

@@ -62,8 +62,13 @@ impl Formation {
 
     /// Learns from the reports that a member of a cluster has received.
     pub(super) fn learn_from_members(&mut self, status: &Status<'_>, reports: &[(NodeId, Report)]) {
+        // A restart is the way to forget a cluster whose nodes are gone.
+        if self.last_answers.is_none() {
+            self.in_other_clusters.clear();
+        }
         for (node, report) in reports {
             let is_of_own_cluster = report.cluster == status.identity.cluster;
+            self.record.is_solo |= is_of_own_cluster && report.is_solo();
             // A detached store that was kept would bring back the nodes that all have forgotten.
             if is_of_own_cluster && status.configuration.contains(report.member) {
                 let voters = report.past_voters.iter().copied();
@@ -90,13 +95,14 @@ impl Formation {
         let wait = self.waiting_for(status);
         let goes_on = wait.is_some_and(|wait| !wait.advises_init());
         let found_cluster = wait.and_then(FormationWait::cluster);
+        self.record.rival = self.rival(status);
         self.guards = Guards {
             is_bound: goes_on && self.record.seats.is_some(),
             is_unasked: is_blank(status) && self.last_answers.is_none(),
             found_cluster: found_cluster.unwrap_or(ClusterId::NONE),
             seeks_vote: self.list.forms_cluster && self.record.is_new && is_to_vote,
             awaited_voters: self.awaited_voters,
-            rival: self.rival(status),
+            rival: self.record.rival,
         };
     }
 
@@ -126,11 +132,8 @@ impl Formation {
         let voters = status.configuration.voters.iter();
         let listed = voters.filter(|voter| self.list.address(voter.node).is_some());
         let has_majority = listed.count() >= self.list.majority() as usize;
-        // An operator has chosen this cluster with `Solo`. Those that joined it have only its term
-        // as evidence.
-        let has_joiners = status.configuration.voters.len() > 1;
-        let is_chosen = self.record.is_solo || (has_joiners && status.term.follows_recovery());
-        (!has_majority && !is_chosen).then_some(rival)
+        // With `Solo`, an operator has chosen this cluster.
+        (!has_majority && !self.record.is_solo).then_some(rival)
     }
 }
 

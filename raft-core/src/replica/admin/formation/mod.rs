@@ -176,8 +176,10 @@ impl Formation {
         let is_first_list = decoded.as_ref().is_none_or(|old| old.store != own.store);
         let must_wait = is_first_list && status.is_alone_after_import() && list.majority() > 1;
         let durable = decoded.unwrap_or(Record::empty(own.store));
+        let is_listed = |node: &NodeId| list.address(*node).is_some();
         let mut formation = Self {
             own_node: own.node,
+            in_other_clusters: Vec::from_iter(durable.rival.filter(is_listed)),
             awaited_voters: if must_wait { list.majority() } else { 0 },
             guards: Guards::NONE,
             given_guards: None,
@@ -197,7 +199,6 @@ impl Formation {
             idle_rounds: 0,
             attempts: Attempts::default(),
             wait: None,
-            in_other_clusters: Vec::new(),
         };
         let others = formation.others().into_iter().map(|(node, _)| node);
         formation.wait = Some(FormationWait::Answers(others.collect()));
@@ -397,7 +398,11 @@ impl Formation {
             forms_cluster: self.list.forms_cluster,
             replaces_lost: self.list.replaces_lost,
             is_new: record.is_new && durable.is_new,
-            seats: durable.seats.clone().filter(|_| is_blank(status)),
+            seats: if is_blank(status) {
+                durable.seats.clone()
+            } else {
+                record.is_solo.then(Vec::new)
+            },
             has_seen_cluster: record.has_seen_cluster,
             past_voters: record.past_voters.clone(),
             members: status.configuration.members(),

@@ -237,7 +237,7 @@ fn prepare(
         return Ok(());
     }
     // An empty store may stand beside an unfinished restore.
-    if let (Ok(identity), IfEmpty::FollowList) = (&found, if_empty)
+    if let Ok(identity) = &found
         && identity.cluster == ClusterId::NONE
     {
         init_if_empty(identity.member.node, data)?;
