@@ -290,7 +290,7 @@ mod tests {
 
     /// Writes a store of several files to the temporary folder.
     fn write_store(target: &mut Target<'_>, node: u64) -> FileDisk {
-        let identity = identity_in(raft_core::ClusterId(1), new_member(NodeId(node)).unwrap());
+        let identity = identity_in(ClusterId(1), new_member(NodeId(node)).unwrap());
         let mut disk = target.begin_store().unwrap();
         Wal::create(&mut disk, identity, &Configuration::default()).unwrap();
         Wal::recover(disk.clone(), small_log()).unwrap();
@@ -334,7 +334,7 @@ mod tests {
                 init_joiner(NodeId(3), folder).unwrap_err();
                 // Only the moves of a salvage can have left a whole store.
                 let found = init_if_empty(NodeId(1), folder).map(|identity| identity.cluster);
-                assert_ne!(found.ok(), Some(raft_core::ClusterId::NONE));
+                assert_ne!(found.ok(), Some(ClusterId::NONE));
                 let mut target = Target::claim_with(folder, temporary).unwrap();
                 let new = write_store(&mut target, 2);
                 target.fill(new).unwrap();
