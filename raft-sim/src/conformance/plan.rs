@@ -35,7 +35,8 @@ impl<R: Runtime> Cluster<R> {
         self.churn()?;
         self.isolate_leader(false)?;
         if self.has(Capability::Compaction) {
-            (0..3).try_for_each(|_| self.isolate_leader(true))?;
+            // Only few losses of power hit the one step in which an installation is half written.
+            (0..6).try_for_each(|_| self.isolate_leader(true))?;
         }
         if self.has(Capability::Reads) {
             self.test_reads()?;
