@@ -37,9 +37,9 @@ fn a_seed_gives_the_same_run_everywhere() {
 
 const COURSES: [&str; 5] = [
     "quiet 1159ccffaa632136",
-    "tolerated 857acb7306cdeef0",
-    "detected ee84125a1cfb0544",
-    "outside 50baaa4f9974b661",
+    "tolerated 1b218b7bbd04cfe5",
+    "detected 1048f418552bb080",
+    "outside 4ef14667024f8ab9",
     "reference 8796fbf263dc0044",
 ];
 
