@@ -32,7 +32,7 @@ pub(crate) struct Program {
 /// The agreements that leaders wrote to their logs: the time of the first one for each version.
 pub(super) type Agreements = VecMap<u32, Time>;
 
-/// What the candidates of a new cluster have heard from its founders.
+/// The answers that the candidates of a new cluster have received from its founders.
 #[derive(Debug, Default)]
 pub(super) struct Founding {
     /// For each candidate, the founders that have answered it, with the term of the campaign.

@@ -125,7 +125,7 @@ impl Exchange {
         }
         for group in goals.keys() {
             // A group returns if `from` was silent during its move, and has kept its store. It was
-            // not finished after all, and this round counts it anew.
+            // not finished after all, and this round counts it again.
             if !self.counted.insert(*group) {
                 report.total -= 1;
                 report.finished -= 1;

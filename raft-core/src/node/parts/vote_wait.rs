@@ -59,10 +59,10 @@ impl Hash for Stretch {
 pub(crate) struct VoteWait {
     /// The latest campaigns. Enough of them are kept to measure the longest wait.
     campaigns: VecDeque<Begun>,
-    /// What the latest ballot has needed. Only the latest counts, because a connection may deliver
+    /// The factor for the latest ballot. Only the latest counts, because a connection may deliver
     /// old requests after a partition, and ends with a recent one.
     latest: Stretch,
-    /// What the previous attempt has needed. It lasts for the whole of the present one: a quick
+    /// The factor from the previous attempt. It lasts for the whole of the present one: a quick
     /// pre-vote says nothing about the disks for which the votes will wait.
     previous: Stretch,
 }

@@ -1,4 +1,4 @@
-//! What a formation learns from the log and from reports, and the guards that follow from it.
+//! Updates a formation's record from the log and from reports, and derives the guards from it.
 //!
 //! Invariant: a node that has left the list is forgotten, and only a later configuration or the
 //! report of a member makes it a past voter again.
