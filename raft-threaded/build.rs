@@ -2,10 +2,6 @@
 //!
 //! After a `compile_error!`, the compiler would go on to report each use of a Unix interface.
 
-// The dependency only enables parallel builds in other crates. This tells Cargo that it is intended.
-#[cfg(feature = "raft-kv")]
-use cc as _;
-
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
     // `cfg!(unix)` would describe the machine that builds, not the target.

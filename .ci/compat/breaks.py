@@ -26,7 +26,13 @@ KINDS = (
     "host-metric",
     "host-field",
 )
-CRATES = ("raft-core", "raft-sim", "raft-threaded")
+# The folder of each crate.
+CRATES = {
+    "raft-core": "raft-core",
+    "raft-sim": "raft-sim",
+    "raft-threaded": "raft-threaded",
+    "raft-kv": "raft-threaded/raft-kv",
+}
 
 
 @dataclass(frozen=True)
@@ -59,7 +65,7 @@ def read() -> list[Break]:
 
 def entries(crate: str, version: str) -> list[str]:
     """Returns the list items in a changelog's section of a version, each as one plain line."""
-    changelog = (ROOT / crate / "CHANGELOG.md").read_text()
+    changelog = (ROOT / CRATES[crate] / "CHANGELOG.md").read_text()
     for section in re.split(r"^## ", changelog, flags=re.MULTILINE):
         if section.startswith(f"{version}, "):
             items = re.split(r"^(?:-|\d+\.) ", section, flags=re.MULTILINE)[1:]
@@ -77,7 +83,7 @@ def main() -> None:
             problems.append(
                 f"promise broken: {listed.kind} {listed.name} needs an upgrade step: expected one "
                 f"item that begins with '{listed.entry}' under '## {version}, unreleased' in "
-                f"{listed.crate}/CHANGELOG.md, found {found}"
+                f"{CRATES[listed.crate]}/CHANGELOG.md, found {found}"
             )
     if problems:
         sys.exit("\n".join(problems))

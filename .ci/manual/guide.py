@@ -31,7 +31,7 @@ FEATURES = {
     "described": r"raft_core::replica::(Described|Migrating|Simple|SimpleMachine)\b",
     "processors": r"raft_core::replica::(Processor\w+|Call|EnqueueError|Failure|ReplyError)\b",
     "metrics": r"raft_threaded::(\w+::)?serve_metrics",
-    "raft-kv": r"raft_threaded::(kv|resp)\b",
+    "scripts": r"raft_kv::run_script_worker\b",
     "tls": r"raft_threaded::(TlsOptions|\w+::tls)",
 }
 
@@ -46,7 +46,7 @@ def identifier(name: str) -> str:
 
 def example_of(file: Path) -> str | None:
     """Returns the name of the example to which a file or folder belongs."""
-    match = re.fullmatch(r"(raft-\w+/examples/(\w+))(\.rs|/\w+\.rs)?", str(file))
+    match = re.fullmatch(r"((?:raft-\w+/)+examples/(\w+))(\.rs|/\w+\.rs)?", str(file))
     # Cargo does not package a folder that has its own manifest.
     return match[2] if match and not Path(match[1], "Cargo.toml").exists() else None
 
@@ -56,11 +56,11 @@ def module_of(file: Path) -> list[str] | None:
     crate = crate_of(file)
     if crate is None:
         return None
-    if file in (Path(crate), Path(crate, "README.md")):
+    if file in (crate, crate / "README.md"):
         return []
-    if file in (INDEX, Path(crate, "docs")):
+    if file in (INDEX, crate / "docs"):
         return ["guide"]
-    if file == Path(crate, "examples"):
+    if file == crate / "examples":
         return ["guide", "examples"]
     if example := example_of(file):
         return ["guide", "examples", example]
@@ -73,15 +73,18 @@ def module_name(page: Path) -> str:
     return MODULE_NAMES.get(page.stem, identifier(page.stem))
 
 
-def html_path(crate: str, module: list[str], depth: int) -> str:
+def html_path(file: Path, depth: int) -> str:
     """Links to the guide of another crate, which exists only in that crate's documentation."""
-    return "../" * depth + "/".join([identifier(crate), *module, "index.html"])
+    crate = crate_of(file)
+    module = module_of(file)
+    assert crate is not None and module is not None, "only a file with a module has a page"
+    return "../" * depth + "/".join([identifier(crate.name), *module, "index.html"])
 
 
 class Guide:
-    def __init__(self, crate: str, files: list[Path]) -> None:
+    def __init__(self, crate: Path, files: list[Path]) -> None:
         self.crate = crate
-        self.folder = Path(crate, "src/guide")
+        self.folder = crate / "src/guide"
         self.files = [file for file in files if crate_of(file) == crate]
         # Both are filled while the links are translated.
         self.images: dict[Path, str] = {}
@@ -94,11 +97,13 @@ class Guide:
         for page in self.files:
             if is_in_manual(page) and page != INDEX:
                 lines += ["", *self.page_module(page)]
-        for page in MOVED.get(self.crate, []):
-            url = html_path(page.parts[0], ["guide", module_name(page)], depth=3)
+        for page in MOVED.get(self.crate.name, []):
+            url = html_path(page, depth=3)
             lines += ["", f"/// This page is in the guide of `{page.parts[0]}`.", "///"]
             lines += [f"/// [Read it there]({url}).", f"pub mod {module_name(page)} {{}}"]
-        lines += ["", *self.examples_module(), "", *self.files_module(), ""]
+        if (self.crate / "examples").exists():
+            lines += ["", *self.examples_module()]
+        lines += ["", *self.files_module(), ""]
         return {self.folder / "mod.rs": "\n".join(lines), **self.images}
 
     def root(self) -> Iterator[str]:
@@ -106,7 +111,7 @@ class Guide:
             for line in self.documentation(INDEX):
                 yield re.sub(r"^(//)/|^(#)", r"\1\2!", line)
         else:
-            url = html_path(INDEX.parts[0], ["guide"], depth=2)
+            url = html_path(INDEX, depth=2)
             yield "//! The pages of the manual about this crate."
             yield "//!"
             yield f"//! Start at [the index of the manual]({url})."
@@ -132,7 +137,7 @@ class Guide:
         yield self.include(page)
 
     def item_definition(self, link: Link) -> Iterator[str]:
-        path = re.sub(rf"^{identifier(self.crate)}\b", "crate", link.title)
+        path = re.sub(rf"^{identifier(self.crate.name)}\b", "crate", link.title)
         for feature, items in FEATURES.items():
             if path.startswith("crate") and re.match(items, link.title):
                 yield f'#[cfg_attr(not(feature = "{feature}"), doc = "[{link.label}]: crate")]'
@@ -155,7 +160,7 @@ class Guide:
             anchor += "-1"
         if crate_of(link.file) == self.crate:
             return "::".join(["crate", *module]) + anchor
-        return html_path(link.file.parts[0], module, depth=2 if link.page == INDEX else 3) + anchor
+        return html_path(link.file, depth=2 if link.page == INDEX else 3) + anchor
 
     def examples_module(self) -> Iterator[str]:
         examples: dict[str, list[Path]] = {}
@@ -189,9 +194,10 @@ class Guide:
             yield "/// See this path in the repository."
 
     def is_packaged(self, file: Path) -> bool:
-        manifest = tomllib.loads(Path(self.crate, "Cargo.toml").read_text(encoding="utf-8"))
-        excluded = [Path(self.crate + path) for path in manifest["package"].get("exclude", [])]
-        excluded += [nested.parent for nested in self.files if nested.match("*/*/Cargo.toml")]
+        manifest = tomllib.loads((self.crate / "Cargo.toml").read_text(encoding="utf-8"))
+        excluded = [Path(f"{self.crate}{path}") for path in manifest["package"].get("exclude", [])]
+        packages = [other.parent for other in self.files if other.name == "Cargo.toml"]
+        excluded += [folder for folder in packages if folder != self.crate]
         return file in self.files and not any(file.is_relative_to(path) for path in excluded)
 
     def include(self, file: Path) -> str:

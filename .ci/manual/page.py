@@ -12,7 +12,8 @@ from urllib.parse import unquote
 from markdown_it import MarkdownIt
 from markdown_it.token import Token
 
-CRATES = ["raft-core", "raft-sim", "raft-threaded"]
+# The folders of the packages. Each has the name of its package.
+CRATES = [Path("raft-core"), Path("raft-sim"), Path("raft-threaded"), Path("raft-threaded/raft-kv")]
 INDEX = Path("raft-core/docs/README.md")
 
 # Programs write the text between `<!-- COMMAND -->` and `<!-- end -->`, and the ends of three
@@ -119,10 +120,14 @@ def slug(heading: str) -> str:
     return re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-")
 
 
-def crate_of(path: Path) -> str | None:
-    return next((crate for crate in CRATES if path.is_relative_to(crate)), None)
+def crate_of(path: Path) -> Path | None:
+    """Returns the folder of the innermost package that contains a path."""
+    return next((folder for folder in (path, *path.parents) if folder in CRATES), None)
 
 
 def is_in_manual(path: Path) -> bool:
     """Returns whether rustdoc shows the file as a page."""
-    return re.fullmatch(r"raft-\w+/(docs/[^/]+|CHANGELOG)\.md", str(path)) is not None
+    crate = crate_of(path)
+    if crate is None or path.suffix != ".md":
+        return False
+    return path.parent == crate / "docs" or path == crate / "CHANGELOG.md"

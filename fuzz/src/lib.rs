@@ -12,7 +12,6 @@ mod log;
 mod message;
 mod node;
 mod recording;
-#[cfg(feature = "servers")]
 mod remote;
 #[cfg(feature = "servers")]
 mod resp;
@@ -24,7 +23,6 @@ pub use self::log::wal_recover;
 pub use self::message::decode_message;
 pub use self::node::node_step;
 pub use self::recording::recording;
-#[cfg(feature = "servers")]
 pub use self::remote::client_frames;
 #[cfg(feature = "servers")]
 pub use self::resp::resp;
@@ -42,7 +40,6 @@ pub const TARGETS: &[Target] = &[
     ("cluster", cluster),
     #[cfg(feature = "servers")]
     ("resp", resp),
-    #[cfg(feature = "servers")]
     ("client_frames", client_frames),
     ("recording", recording),
     ("backup", backup),

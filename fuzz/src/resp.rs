@@ -2,7 +2,7 @@
 
 use arbitrary::Unstructured;
 use bytes::BytesMut;
-use raft_threaded::resp::{Limits, ParseError, Parser, Request};
+use raft_kv::resp::{Limits, ParseError, Parser, Request};
 
 /// Low enough that short inputs exceed them.
 const LIMITS: Limits = Limits {

@@ -3,7 +3,7 @@
 //! `cargo run -p raft-core --example custom_runtime`
 //!
 //! UDP may lose, delay and reorder datagrams; Raft tolerates all of that. This example writes nothing to disk, so a
-//! node that stops must not restart. See `raft-sim/examples/durable_replica.rs` for a log and
+//! node that stops must not restart. See `raft-core/docs/engine.md` for a log and
 //! snapshots.
 
 #![expect(

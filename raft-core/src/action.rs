@@ -15,11 +15,11 @@ use crate::membership::change::{ChangeRefusal, Laggards};
 use crate::membership::configuration::Configuration;
 use crate::membership::versions::Versions;
 use crate::message::Envelope;
-use crate::snapshot::{SnapshotMark, SnapshotMeta};
-use crate::types::{
+use crate::primitives::{
     Boot, ClusterId, EntryId, HardState, Identity, Index, Member, NodeId, PersistId, ReadTicket,
     RequestId, SnapshotTicket, StorageId, Term,
 };
+use crate::snapshot::{SnapshotMark, SnapshotMeta};
 
 /// An operation for the driver.
 #[derive(Clone, Debug, Hash, PartialEq, Eq)]
@@ -434,6 +434,7 @@ pub enum Observation {
         /// The target.
         to: Member,
         /// The reason.
+        #[doc(hidden)]
         reason: HandOverReason,
     },
 }
@@ -573,8 +574,8 @@ pub enum Alert {
         /// The entry that the node lacks.
         lacks: Index,
     },
-    /// Replicas have different states, although they applied the same entries:
-    /// `Replica::divergence` has the details. Issued again only if other nodes differ.
+    /// Replicas have different states, although they applied the same entries.
+    /// Issued again only if other nodes differ.
     #[error(
         "the members have different states after entry {index}: see {nodes}{}",
         Since(*equal)

@@ -2,7 +2,7 @@
 
 use alloc::vec::Vec;
 
-use super::NodeId;
+use crate::primitives::NodeId;
 
 /// Which other hosts a host reaches. Its clients choose their hosts by it.
 ///

@@ -5,7 +5,7 @@ use alloc::sync::Arc;
 use bytes::Bytes;
 
 use crate::membership::configuration::Configuration;
-use crate::types::{EntryId, Index, Term};
+use crate::primitives::{EntryId, Index, Term};
 
 /// One entry of the replicated log (§5.3).
 ///
@@ -103,7 +103,7 @@ pub enum RunError {
 /// # Errors
 ///
 /// Returns the first invalid entry.
-pub fn check_run(previous: EntryId, entries: &[Entry], limit: Term) -> Result<(), RunError> {
+pub(crate) fn check_run(previous: EntryId, entries: &[Entry], limit: Term) -> Result<(), RunError> {
     let mut before = previous;
     for entry in entries {
         if before.index.0.checked_add(1) != Some(entry.id.index.0) {

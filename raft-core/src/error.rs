@@ -5,7 +5,7 @@ use core::time::Duration;
 
 use crate::entry::RunError;
 use crate::membership::versions::Versions;
-use crate::types::{EntryId, Index, Term};
+use crate::primitives::{EntryId, Index, Term};
 
 /// An option is out of its range. The author of the configuration has to correct it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

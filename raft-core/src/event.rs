@@ -12,11 +12,11 @@ use crate::membership::change::MembershipChange;
 use crate::membership::guards::Guards;
 use crate::membership::versions::Versions;
 use crate::message::Envelope;
-use crate::snapshot::SnapshotMeta;
-use crate::types::{
+use crate::primitives::{
     Boot, ClusterId, EntryId, Index, Member, NodeId, PersistId, ReadTicket, RequestId,
     SnapshotTicket, StorageId, Term, Time,
 };
+use crate::snapshot::SnapshotMeta;
 
 /// An input, and the time at which the driver took it.
 ///
@@ -163,7 +163,8 @@ pub enum Input {
         term_min: Term,
     },
     /// Erase the node's state, so that the node can be attached to a cluster. Resolved exactly once; then the node
-    /// halts.
+    /// halts. Ask [`Admin::check_reset`](crate::replica::Admin::check_reset) first: a member would
+    /// lose its vote and the entries that it has acknowledged.
     Reset {
         /// The caller's id for the request.
         request: RequestId,
@@ -229,6 +230,7 @@ pub enum Input {
     /// replace its heartbeats, the deadline of a node is the largest time.
     ///
     /// [`Groups`](crate::groups::Groups) gives this input and the following ones. No driver has to.
+    #[doc(hidden)]
     Link {
         /// The peer.
         peer: Member,
@@ -275,7 +277,7 @@ pub enum Input {
     },
     /// Until `StorageAvailable`, keep entries that have no space in memory, and apply the committed ones from there. That needs
     /// a state machine without a store of its own, and a log that reports `PersistedAhead`. A replica reports this itself: see
-    /// [`Replica::apply_from_memory`](crate::replica::Replica::apply_from_memory).
+    /// [`applies_from_memory`](crate::replica::ReplicaOptions::applies_from_memory).
     ApplyFromMemory,
     /// Evict the oldest durable entries while those in memory take more than this, even if they are
     /// not committed. A leader ignores it: it limits its uncommitted entries by refusing commands.
@@ -287,6 +289,7 @@ pub enum Input {
     RewriteHardState,
     /// Replace the limits that follow from a list of peers. Only a
     /// [`Formation`](crate::replica::Formation) creates this input.
+    #[doc(hidden)]
     Guard(Guards),
 }
 

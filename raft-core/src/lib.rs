@@ -10,13 +10,14 @@
 //! | task | items to start with |
 //! | --- | --- |
 //! | write a state machine | [`replica::StateMachine`], and its helpers in [`replica`](replica#items-by-task) |
+//! | run a complete member in your own runtime | [`engine::Engine`], [`guide::engine`] |
 //! | create a node | [`Options`], [`Configuration`], [`Restored`] |
 //! | drive it | [`Node`], [`Input`], [`Action`], [`Outcome`] |
 //! | drive it with a state machine and files | [`replica::Replica`], [`replica::Output`], [`wal::Wal`] |
 //! | carry its messages | [`wire::Envelope`], [`codec`] |
 //! | run thousands of groups in one process | [`groups::Groups`], [`guide::many_groups`] |
 //! | serve clients in other processes, or be one | [`remote::Port`], [`remote::Client`] |
-//! | keep log and snapshots in a database | [`StoreState`], [`replica::SnapshotTable`] |
+//! | keep log and snapshots in a database | [`engine::LogTable`], [`replica::SnapshotTable`] |
 //!
 //! # The driving loop
 //!
@@ -69,8 +70,7 @@
 //! ```
 //!
 //! `examples/custom_runtime.rs` drives three nodes over UDP, `examples/many_groups.rs` 10,000 groups on three
-//! hosts, and `raft-sim/examples/durable_replica.rs` a state machine with a log and snapshots.
-//! `raft-sim/examples/tokio_redb` is a complete runtime on tokio, with its storage in a database. The crate
+//! hosts. Most runtimes [run an engine](guide::engine) instead, which keeps the contract below by itself. The crate
 //! `raft-threaded` runs servers on threads, files and TCP.
 //!
 //! Test your own runtime with `raft_sim::conformance`: it reports violations of the contract below.
@@ -99,13 +99,14 @@
 //!
 //! # Features
 //!
-//! All are on by default.
+//! All but `test-hooks` are on by default.
 //!
 //! | feature | effect |
 //! | --- | --- |
 //! | `std` | faster dependencies, and replicas can catch panics; the API is the same |
 //! | `described` | adds `SimpleMachine` and `Described`, for serde types that may change; needs `std` |
 //! | `processors` | adds `Processors`, a state machine of named handlers with JSON parameters |
+//! | `test-hooks` | adds checks for the fuzz targets of this repository; no part of the API |
 //!
 //! # Glossary
 //!
@@ -117,18 +118,23 @@
 //!
 //! | module | contents |
 //! | --- | --- |
-//! | `types` `entry` `message` `snapshot` | terms, indexes and ids; log entries; the messages between nodes; the metadata of snapshots |
+//! | `primitives` `entry` `message` `snapshot` | terms, indexes, ids and times; log entries; the messages between nodes; the metadata of snapshots |
 //! | `membership/` `quorum` | configurations and their changes, and the versions on which the members agree; majorities |
 //! | `event` `action` `options` `error` | inputs, outputs, tunables, errors |
 //! | `node/` `log/` | consensus: Figure 2 in `step`, `election`, `replication` and `follower`, and a folder for each further concern; the log in memory |
 //! | `state/` | the contents of snapshots: images of state machines, and the sessions of clients |
 //! | `replica/` | the host of a `StateMachine`: requests, sessions, applying, snapshots, comparison of states, administration |
+//! | `engine/` | a replica with its wiring: its storage, jobs, formation, administration, and messages as bytes |
 //! | `groups/` | many replicas in one process: scheduling, pulses between hosts, budgets, creation and deletion |
 //! | `remote/` | clients in other processes and their port: format, retries, sessions, limits |
-//! | `wal/` | the log of one store (`single/`) and of many (`shared/`), their segments and disk space; snapshot files; tools for damaged logs |
+//! | `wal/` | the log of one store (`single/`) and of many (`shared/`), their segments and disk space; snapshot files; inspection, salvage and backups |
 //! | `store` | the state of a store besides its entries, for a log in a database |
 //! | `record/` | recordings of a node, and their replay |
 //! | `codec/` | the encoding of messages and records |
+//! | `collections/` | maps, queues and boxes that take little code or memory |
+//! | `connectivity` | which hosts reach each other: `groups/` finds it out, and `remote/` tells the clients |
+//! | `recovery_term` | the term with which a restored or forced cluster continues an earlier one |
+//! | `guide/` | the manual as documentation; generated from `docs/` |
 //!
 //! Comments cite rules of Raft by a letter and a number, such as S44. `docs/rules.md` lists them.
 //!
@@ -152,6 +158,7 @@ mod seeded;
 
 mod action;
 pub mod codec;
+pub mod engine;
 mod entry;
 mod error;
 mod event;
@@ -159,71 +166,77 @@ pub mod groups;
 #[cfg(any(doc, doctest))]
 #[rustfmt::skip]
 pub mod guide;
+#[doc(hidden)]
+pub mod collections;
+mod connectivity;
 mod log;
 mod membership;
 mod message;
 mod node;
 mod options;
+mod primitives;
 pub mod quorum;
 pub mod record;
+mod recovery_term;
 pub mod remote;
 pub mod replica;
 mod snapshot;
 mod state;
 mod store;
-mod types;
 pub mod wal;
 
 /// The messages between nodes.
 ///
-/// A driver needs only [`Envelope`]: it encodes those of [`Action::Send`] with [`codec`], and passes those of peers to
-/// [`Input::Receive`]. The other types are its contents, for tools that show or filter messages. [`Body`] lists all messages.
+/// A driver needs only [`Envelope`]: it encodes those of [`Action::Send`] with [`codec`], and
+/// passes those of peers to [`Input::Receive`]. The other types are its contents, which only a
+/// driver that transfers snapshots itself has to read. The
+/// [peer protocol](crate::guide::peer_protocol) lists all messages.
 pub mod wire {
-    pub use crate::message::{
-        AppendOutcome, Body, Cause, Control, ControlOutcome, DiskHealth, Envelope, ForwardOutcome,
-        LeaderRound, Session,
-    };
+    pub use crate::message::{Body, DiskHealth, Envelope, Session};
 }
 
+#[doc(no_inline)]
 pub use bytes::Bytes;
 
 pub use self::action::{
-    Action, Alert, CompactLog, HaltReason, HandOverReason, IdentityRefusal, Lag, Observation,
-    Outcome, Persist, Quota, ReadLog, Refusal, Rejection, RoleKind, TransferRefusal,
+    Action, Alert, CompactLog, HaltReason, IdentityRefusal, Lag, Observation, Outcome, Persist,
+    Quota, ReadLog, Refusal, Rejection, RoleKind, TransferRefusal,
 };
-pub use self::entry::{Entry, Payload, RunError, check_run};
+pub use self::connectivity::Connectivity;
+pub use self::entry::{Entry, Payload, RunError};
 pub use self::error::{OptionsError, RestoreError};
-pub use self::event::{Consistency, Event, Input, LinkState, LogReadOutcome};
+pub use self::event::{Consistency, Event, Input, LogReadOutcome};
 pub use self::log::TermRuns;
 pub use self::membership::change::{
-    ADDRESS_BYTES_MAX, ChangeRefusal, ChangeWay, Laggards, MEMBERS_MAX, MemberChange,
-    MembershipChange,
+    ADDRESS_BYTES_MAX, ChangeRefusal, Laggards, MEMBERS_MAX, MemberChange, MembershipChange,
 };
-pub use self::membership::configuration::{Configuration, Configurations};
-pub use self::membership::guards::Guards;
+pub use self::membership::configuration::Configuration;
 pub use self::membership::members::Members;
 pub use self::membership::peer_list::{PeerList, PeerListError};
 pub use self::membership::versions::Versions;
-#[doc(hidden)]
-pub use self::node::parts::carrier::{Extension, Readiness};
-pub use self::node::parts::inflight::Inflight;
-pub use self::node::parts::progress::ProgressState;
-pub use self::node::{
-    LeaderChange, LeaderChangeReason, Leadership, Node, PendingAction, Refused, Restored, Status,
-    TransferCause,
-};
+pub use self::node::{Leadership, Node, PendingAction, Restored, Status};
 pub use self::options::Options;
+pub use self::primitives::{
+    Boot, ClusterId, EntryId, GroupId, HardState, Identity, IdentityError, Index, Member, NodeId,
+    PersistId, ReadTicket, RequestId, SnapshotTicket, Span, StorageId, Term, Time,
+};
 pub use self::snapshot::{SnapshotMark, SnapshotMeta};
 pub use self::store::StoreState;
-#[doc(hidden)]
-pub use self::types::collections;
-pub use self::types::connectivity::Connectivity;
-pub use self::types::{
-    Boot, ClusterId, EntryId, GroupId, HardState, Identity, IdentityError, Index, Member, NodeId,
-    PersistId, ReadTicket, RequestId, Round, SnapshotTicket, Span, StorageId, Term, Time,
-};
 #[doc(no_inline)]
-pub use self::wire::{
-    AppendOutcome, Body, Cause, Control, ControlOutcome, DiskHealth, Envelope, ForwardOutcome,
-    LeaderRound, Session,
+pub use self::wire::{Body, DiskHealth, Envelope, Session};
+
+// For the other crates of this project, and for tests.
+#[doc(hidden)]
+pub use self::{
+    action::HandOverReason,
+    codec::extension::{Extension, Readiness},
+    event::LinkState,
+    membership::{change::ChangeWay, configuration::Configurations, guards::Guards},
+    message::{
+        AppendOutcome, Cause, Control, ControlOutcome, ForwardOutcome, LeaderRound,
+        StateFingerprint,
+    },
+    node::peers::{Inflight, ProgressState},
+    node::{LeaderChange, LeaderChangeReason, Refused, TransferCause},
+    primitives::Round,
 };

@@ -15,15 +15,15 @@ use crate::entry::Entry;
 use crate::event::Consistency;
 use crate::membership::change::{ChangeRefusal, MembershipChange};
 use crate::membership::versions::Versions;
-use crate::types::{
+use crate::primitives::{
     Boot, ClusterId, EntryId, GroupId, Identity, Index, Member, NodeId, Round, Span, Term,
 };
 
-/// The most bytes in the carrier of an extension.
-pub(crate) const CARRIER_BYTES_MAX: usize = 1_024;
-
 /// A message with its sender, receiver and session, so that the receiver can refuse misdirected or outdated ones.
-#[derive(Clone, Debug, Hash, PartialEq, Eq, Serialize, Deserialize)]
+///
+/// Serde writes its [wire form](crate::codec::to_wire_form), without entries, commands and the data
+/// of snapshots.
+#[derive(Clone, Debug, Hash, PartialEq, Eq)]
 pub struct Envelope {
     /// The sender: group, cluster and member.
     pub from: Identity,
@@ -61,7 +61,14 @@ pub struct Session {
 }
 
 /// The content of a message.
+///
+/// The variants that carry internal state of the node are not shown. The
+/// [peer protocol](crate::guide::peer_protocol) lists all messages.
+///
+/// It does not implement the traits of serde, because its
+/// [wire form](crate::codec::to_wire_form) includes the session. Serialize the [`Envelope`].
 #[derive(Clone, Debug, Hash, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(remote = "Self")]
 pub enum Body {
     /// Asks whether the receiver would vote for the sender. Does not change the receiver's state (dissertation §9.6).
     RequestPreVote {
@@ -72,8 +79,13 @@ pub enum Body {
     PreVoteReply {
         /// Whether the vote would be granted.
         granted: bool,
+        /// The versions that the voter offers, if the candidate would be the first leader of the
+        /// cluster. A voter of release 0.1.2 offers none.
+        #[serde(skip)]
+        versions: Option<Versions>,
     },
     /// Requests a vote in the term of the session (§5.2).
+    #[doc(hidden)]
     RequestVote {
         /// The candidate's last entry (§5.4.1).
         last: EntryId,
@@ -84,6 +96,10 @@ pub enum Body {
     VoteReply {
         /// Whether the vote was granted.
         granted: bool,
+        /// The versions that the voter offers, if the candidate would be the first leader of the
+        /// cluster. A voter of release 0.1.2 offers none.
+        #[serde(skip)]
+        versions: Option<Versions>,
     },
     /// Appends entries after `previous` (§5.3).
     AppendEntries {
@@ -96,9 +112,11 @@ pub enum Body {
         entries: Arc<[Entry]>,
     },
     /// The reply to an append.
+    #[doc(hidden)]
     AppendReply(AppendOutcome),
     /// The heartbeat of a leader. It confirms reads, distributes the commit index, and asks for the follower's
     /// progress.
+    #[doc(hidden)]
     Heartbeat {
         /// The commit index, limited to the entries that the peer is known to have (S46).
         commit: Index,
@@ -114,8 +132,8 @@ pub enum Body {
         /// for leadership.
         priority: u32,
     },
-    /// The reply to a heartbeat of the same term. With a zero session, the message only tells other members than the
-    /// leader that the sender's disk is full, or has space again.
+    /// The reply to a heartbeat of the same term.
+    #[doc(hidden)]
     HeartbeatReply {
         /// The round of the heartbeat.
         round: Round,
@@ -132,12 +150,16 @@ pub enum Body {
     StaleTerm,
     /// Forwards proposals to the leader. The session has the leader's term and the sequence number of the first
     /// proposal. The leader does not forward them again.
+    ///
+    /// Without commands, it is a probe. With a new number, that shows the leader whether the
+    /// message before has arrived. A repeated one asks for the reply again.
     ForwardProposals {
         /// The commands, numbered from the session's counter on.
         #[serde(skip)]
         commands: Vec<Bytes>,
     },
     /// The results of forwarded proposals, in order, numbered from the session's counter on.
+    #[doc(hidden)]
     ForwardProposalsReply {
         /// One result for each command.
         outcomes: Vec<ForwardOutcome>,
@@ -155,16 +177,19 @@ pub enum Body {
     },
     /// Forwards a control request to the leader. The session has the leader's term and a sequence number. The leader
     /// does not forward it again.
+    #[doc(hidden)]
     ForwardControl {
         /// The request.
         control: Control,
     },
     /// The result of a forwarded control request.
+    #[doc(hidden)]
     ForwardControlReply {
         /// The result.
         outcome: ControlOutcome,
     },
     /// Tells the receiver to start an election immediately, without waiting for its timer (dissertation §3.10).
+    #[doc(hidden)]
     TimeoutNow {
         /// The sender's last entry, which must be durable at the receiver (S41).
         last: EntryId,
@@ -194,8 +219,7 @@ pub enum Body {
         /// A member that has such a snapshot.
         source: Member,
     },
-    /// Requests a part of a snapshot. Any node that has the snapshot answers. With a zero session and an `id`, the
-    /// message only reports to the leader the progress of a transfer from another node.
+    /// Requests a part of a snapshot. Any node that has the snapshot answers.
     FetchSnapshot {
         /// The snapshot to continue with; `None` for the receiver's latest one.
         id: Option<EntryId>,
@@ -204,8 +228,8 @@ pub enum Body {
         /// The offset of the part, in bytes.
         offset: u64,
     },
-    /// A part of a snapshot. With `id` 0 and `total` 0, it carries a message that `Body` has no
-    /// variant for: pass it to the node.
+    /// A part of a snapshot. With `id` 0 and `total` 0, it carries an extension message: pass it to
+    /// the node.
     SnapshotChunk {
         /// The snapshot.
         id: EntryId,
@@ -260,7 +284,66 @@ pub enum Body {
         address: String,
         /// Whether this is a reply. Otherwise the receiver replies with its own address.
         is_reply: bool,
+        /// The boot of the node that asks.
+        #[serde(skip)]
+        asker: Boot,
     },
+    // The remaining variants have no tag: see `codec/wire_form.rs`.
+    /// Tells other members than the leader that the sender's disk is full, or has space again. It
+    /// has term 0, and the zero session.
+    #[serde(skip)]
+    DiskReport {
+        /// The state of the sender's disk.
+        disk: DiskHealth,
+    },
+    /// Tells the leader how much of a snapshot has arrived from another node, which keeps its offer
+    /// alive. It has the zero session.
+    #[serde(skip)]
+    SnapshotProgress {
+        /// The snapshot that is being received.
+        id: EntryId,
+        /// The lowest acceptable index of a snapshot.
+        at_least: Index,
+        /// The number of bytes that have arrived.
+        received_bytes: u64,
+    },
+    /// Asks a replica for the state with which it began. The counter of the session is the sender's
+    /// boot.
+    #[doc(hidden)]
+    #[serde(skip)]
+    AskInitialState {
+        /// The initial state of the sender.
+        state: StateFingerprint,
+    },
+    /// The reply to that.
+    #[doc(hidden)]
+    #[serde(skip)]
+    InitialState {
+        /// The initial state of the sender; `None` if it cannot tell.
+        state: Option<StateFingerprint>,
+    },
+    /// The reply to a probe, or to proposals that follow lost ones. The sequence in its session
+    /// tells how far the leader has accepted proposals.
+    #[serde(skip)]
+    ProposalsReceipt,
+    /// The reply to a repeated control request that is still in progress.
+    #[serde(skip)]
+    ControlUnderWay,
+}
+
+/// A description of the state with which a replica began.
+#[derive(Clone, Copy, Debug, Hash, PartialEq, Eq)]
+pub struct StateFingerprint {
+    /// The hash of the state; 0 for a blank one.
+    pub hash: u64,
+    /// Stands for the version of the program. Another version may describe the same state
+    /// differently.
+    pub program: u32,
+    /// Whether the log does not build on this state. It then only shows how the program creates its
+    /// machines.
+    pub is_replaced: bool,
+    /// Whether the replica has a snapshot, which replaces its initial state.
+    pub has_snapshot: bool,
 }
 
 impl Envelope {
@@ -289,22 +372,6 @@ impl Envelope {
 }
 
 impl Body {
-    /// Returns the message of an extension, if this is its carrier. No snapshot is empty or ends at
-    /// index 0.
-    #[inline]
-    pub(crate) const fn carried(&self) -> Option<&Bytes> {
-        if let Self::SnapshotChunk {
-            id: EntryId::ZERO,
-            total: 0,
-            bytes,
-            ..
-        } = self
-        {
-            return Some(bytes);
-        }
-        None
-    }
-
     /// Returns whether only leaders send this message.
     pub(crate) const fn is_from_leader(&self) -> bool {
         matches!(
@@ -333,16 +400,19 @@ impl Body {
     /// addresses for clients, which do not depend on terms.
     #[must_use]
     pub const fn is_between_replicas(&self) -> bool {
-        self.ignores_terms() && self.carried().is_none()
+        self.ignores_terms() && self.extension_bytes().is_none()
     }
 
-    /// Returns whether this is a message between replicas, or the carrier of an extension.
+    /// Returns whether this is a message between replicas, or an extension message.
     const fn ignores_terms(&self) -> bool {
         matches!(
             self,
             Self::FetchSnapshot { .. }
                 | Self::SnapshotChunk { .. }
                 | Self::NoSnapshot
+                | Self::SnapshotProgress { .. }
+                | Self::AskInitialState { .. }
+                | Self::InitialState { .. }
                 | Self::CompareStates { .. }
                 | Self::StateHash { .. }
                 | Self::StateWrong { .. }
@@ -378,11 +448,7 @@ impl Body {
     /// them.
     #[must_use]
     pub const fn is_answer(&self) -> bool {
-        if let Self::HeartbeatReply { round, .. } = self {
-            // Round 0 was never asked for: it reports a full disk.
-            return round.0 > 0;
-        }
-        if self.carried().is_some() {
+        if self.extension_bytes().is_some() {
             return false;
         }
         matches!(
@@ -390,7 +456,11 @@ impl Body {
             Self::PreVoteReply { .. }
                 | Self::VoteReply { .. }
                 | Self::AppendReply(_)
+                | Self::HeartbeatReply { .. }
                 | Self::StaleTerm
+                | Self::ProposalsReceipt
+                | Self::ControlUnderWay
+                | Self::InitialState { .. }
                 | Self::ForwardProposalsReply { .. }
                 | Self::ForwardReadReply { .. }
                 | Self::ForwardControlReply { .. }
@@ -531,14 +601,17 @@ pub enum ForwardOutcome {
 #[cfg(test)]
 mod tests {
     use super::{AppendOutcome, Body, Cause};
-    use crate::types::{EntryId, Index};
+    use crate::primitives::{EntryId, Index};
 
     /// A connection that only delivers requests may work in one direction only.
     #[test]
     fn only_replies_show_that_the_sender_is_reachable() {
         let last = EntryId::ZERO;
         for answer in [
-            Body::VoteReply { granted: false },
+            Body::VoteReply {
+                granted: false,
+                versions: None,
+            },
             Body::AppendReply(AppendOutcome::Matched(Index(1))),
             Body::StaleTerm,
         ] {

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::error::OptionsError;
-use crate::types::Span;
+use crate::primitives::Span;
 
 const MIB: u64 = 1 << 20;
 const GIB: u64 = 1 << 30;

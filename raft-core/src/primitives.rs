@@ -2,13 +2,6 @@
 //!
 //! Each is a newtype, so that the compiler finds arguments in the wrong order.
 
-#[doc(hidden)]
-pub mod collections;
-pub(crate) mod connectivity;
-pub(crate) mod group_map;
-pub(crate) mod pending_ids;
-pub(crate) mod recovery_term;
-
 use core::fmt;
 use core::hash::{Hash, Hasher};
 use core::ops::{Add, Sub};

@@ -8,7 +8,7 @@
 
 use core::time::Duration;
 
-use super::Term;
+use crate::primitives::Term;
 
 /// The number of terms that a recovery skips if the calendar is behind the term of its data. It
 /// takes years of uninterrupted elections to use so many.

@@ -5,7 +5,7 @@ use alloc::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::membership::configuration::Configuration;
-use crate::types::{EntryId, Term};
+use crate::primitives::{EntryId, Term};
 
 /// The metadata of a snapshot.
 ///

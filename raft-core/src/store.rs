@@ -20,8 +20,8 @@ use crate::event::LogReadOutcome;
 use crate::log::TermRuns;
 use crate::membership::configuration::Configuration;
 use crate::node::Restored;
+use crate::primitives::{Boot, ClusterId, EntryId, HardState, Identity, Index, StorageId, Term};
 use crate::snapshot::{SnapshotMark, SnapshotMeta};
-use crate::types::{Boot, ClusterId, EntryId, HardState, Identity, Index, StorageId, Term};
 
 /// The first byte of an encoded state. A change of any type in the state needs a new version, and a decoder for the old one.
 const VERSION: u8 = 1;
@@ -66,6 +66,10 @@ impl StoreState {
         state.begin_after(snapshot.id, snapshot.configured, &snapshot.configuration);
         state.snapshot = Some(snapshot.clone());
         state
+    }
+
+    pub(crate) const fn identity(&self) -> Identity {
+        self.identity
     }
 
     /// Returns the bytes to store. They begin with the version of their format, so later versions of this crate can decode

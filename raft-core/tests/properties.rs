@@ -402,6 +402,7 @@ fn any_body(g: &mut Gen) -> Body {
         0 => Body::RequestPreVote { last: any_id(g) },
         1 => Body::PreVoteReply {
             granted: bool::arbitrary(g),
+            versions: None,
         },
         2 => Body::RequestVote {
             last: any_id(g),
@@ -409,6 +410,7 @@ fn any_body(g: &mut Gen) -> Body {
         },
         3 => Body::VoteReply {
             granted: bool::arbitrary(g),
+            versions: None,
         },
         4 | 5 => Body::AppendEntries {
             previous: any_id(g),
@@ -462,7 +464,7 @@ impl Arbitrary for AnyEnvelope {
             node: NodeId(u64::arbitrary(g)),
             store: StorageId(u128::arbitrary(g)),
         };
-        Self(Envelope {
+        let mut envelope = Envelope {
             from: Identity {
                 group: GroupId(u64::arbitrary(g)),
                 cluster: ClusterId(u128::arbitrary(g)),
@@ -477,6 +479,9 @@ impl Arbitrary for AnyEnvelope {
                 counter: u64::arbitrary(g),
             },
             body: any_body(g),
-        })
+        };
+        // Some sessions stand for fields of the body.
+        codec::from_wire_form(&mut envelope.session, &mut envelope.body);
+        Self(envelope)
     }
 }

@@ -3,7 +3,7 @@
 //! `cargo run -p raft-sim --example own_host`
 //!
 //! The driver does one thing at a time. In production, give the log and the snapshots threads of their own, because pulses have
-//! to go on while a disk blocks, and handle the errors of the disks.
+//! to go on while a disk blocks.
 
 #![expect(
     clippy::wildcard_enum_match_arm,
@@ -14,10 +14,10 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use raft_core::groups::{Groups, GroupsInput, GroupsOutput, ReplicaId, Roster};
-use raft_core::replica::{Applied, Notification, Output, Replica, Serde, StateMachine};
+use raft_core::replica::{Applied, Output, Replica, ReplicaOptions, Serde, StateMachine};
 use raft_core::wal::{SharedEvent, SharedTask, SharedWal, SharedWalOptions, SnapshotStore};
 use raft_core::{
-    Action, Bytes, ClusterId, Configuration, Options, RequestId, Restored, StorageId, Time,
+    Action, Bytes, ClusterId, Configuration, Input, Options, RequestId, Restored, StorageId, Time,
 };
 use raft_sim::MemoryDisk;
 use raft_sim::conformance::groups::{self, Out, Runtime, Setup};
@@ -108,15 +108,13 @@ impl Driver {
     fn insert(&mut self, at: Time, restored: Restored, folders: &mut Folders) -> Fallible<()> {
         let store = restored.identity.member.store;
         let folder = folders.snapshots.entry(store).or_default();
-        self.snapshots
-            .insert(store, SnapshotStore::open(folder.clone())?);
-        let replica = Replica::new(
-            at,
-            self.options.clone(),
-            restored,
-            List::default(),
-            self.seed,
-        )?;
+        let mut snapshots = SnapshotStore::open(folder.clone())?;
+        let options = ReplicaOptions {
+            stored_verdict: snapshots.stored_verdict(store)?,
+            ..self.options.clone().into()
+        };
+        self.snapshots.insert(store, snapshots);
+        let replica = Replica::new(at, options, restored, List::default(), self.seed)?;
         self.groups.insert(at, replica)?;
         Ok(())
     }
@@ -166,12 +164,8 @@ impl Driver {
                         .handle(at, GroupsInput::SnapshotDone(id, job.run(store)));
                 }
             }
-            GroupsOutput::Drained(id) => {
-                while let Some(notification) = self.groups.poll_notification(id) {
-                    if let Notification::LogNotice(notice) = notification {
-                        self.log.push(id, notice);
-                    }
-                }
+            GroupsOutput::Replica(id, Output::CanCompact(can)) => {
+                self.log.push(id, SharedTask::CanCompact(can));
             }
             GroupsOutput::CreateStore(identity) => {
                 let id = ReplicaId {
@@ -228,6 +222,7 @@ impl Runtime for Tested {
     type Machine = List;
 
     fn start(&mut self, at: Time, setup: &Setup) -> Result<(), String> {
+        self.folders.log.set_faults(setup.disk_faults.clone());
         if self.folders.log.names().is_empty() {
             SharedWal::create(&mut self.folders.log, setup.node, ClusterId(1))
                 .map_err(|error| error.to_string())?;
@@ -259,9 +254,15 @@ impl Runtime for Tested {
 
     fn step(&mut self, at: Time, out: &mut Out) -> bool {
         let driver = self.driver.as_mut().expect("the host runs");
-        driver
-            .step(at, &mut self.folders, out)
-            .expect("the disks work")
+        let stepped = driver.step(at, &mut self.folders, out);
+        // After an error the contents of the log are unknown, so all replicas halt.
+        stepped.unwrap_or_else(|_| {
+            for id in driver.groups.ids().collect::<Vec<_>>() {
+                let input = GroupsInput::Replica(id, Input::StorageFailed);
+                driver.groups.handle(at, input);
+            }
+            true
+        })
     }
 
     fn applied(&self, id: ReplicaId) -> Option<&[Bytes]> {

@@ -4,7 +4,7 @@
 //!
 //! The storage is a journal of the writes that a node requests. The journal stands for a file: what was written since the last
 //! sync is lost with the power. For a log in production, use `raft_core::wal::Wal`, which also compacts the log and detects
-//! damage. The example `tokio_redb` has the parts that this one leaves out, such as snapshots.
+//! damage. The example `redb_log` has the parts that this one leaves out, such as snapshots.
 
 #![expect(
     clippy::wildcard_enum_match_arm,

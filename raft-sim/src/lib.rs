@@ -10,11 +10,11 @@
 //! | test your client code, with its timeouts and retries | [`client`] |
 //! | test its store, and its upgrade | [`guide::programs`], [`NodeContext`], [`Upgrade`] |
 //! | test it in many groups on shared hosts | [`Simulation::groups`] |
-//! | check what sick nodes and overload cost with your options | [`degradation`] |
 //! | give it a command line | `Simulation::main`, with the feature `cli` |
 //! | fuzz a state machine | [`Simulation::fuzz_machine`], [`Simulation::fuzz`] |
-//! | control faults yourself | [`Cluster`], [`AdminCommand`], [`scenario`] |
+//! | control faults yourself | [`Cluster`], [`AdminCommand`] |
 //! | test your own runtime, or a recorded history | [`conformance`], [`history`] |
+//! | replay the recordings of production nodes in a test | [`incident`] |
 //!
 //! # Your state machine
 //!
@@ -76,24 +76,37 @@
 //!
 //! | folder | contents |
 //! | --- | --- |
-//! | `base/` | random numbers, hashes, the disk in memory, caught panics |
+//! | `draw.rs`, `hash.rs` | random numbers and hashes that are the same on every platform |
+//! | `excerpts.rs`, `panics.rs` | the user's values and caught panics, as text for reports |
+//! | `disk/` | [`MemoryDisk`], with its injected faults |
 //! | [`history`] | linearizability checker for histories from any source |
 //! | [`conformance`] | the test of runtimes that are written for `raft-core` |
 //! | `workload/` | the user's state machine, its requests and their replies; the erasure of its type; coverage and hints for a fuzzer; [`upgrade`] |
 //! | `events/` | a run as data: the steps of schedules, the commands of operators, and traces |
 //! | `judge/` | the invariant checker; it observes every event and keeps its own record across crashes |
 //! | `world/` | servers with their disks, links and clocks, and hosts of many groups; [`Cluster`] runs them in virtual time |
-//! | `simulation/` | the plan of faults and requests for a seed, its execution, and the checks after faults end |
-//! | `analysis/` | failures: shrinking, schedule files, stories and timelines; [`sweep`] summarizes many runs |
+//! | `simulation/` | the plan of faults and requests for a seed, its execution, and the checks after faults end; `formation/` has clusters that form by themselves |
+//! | `analysis/` | failures: shrinking, schedule files, stories and timelines; summaries of many runs |
 //! | [`client`] | the user's client code in the simulation |
-//! | `tools/` | [`scenario`]: text scenarios; [`explore`]: exhaustive exploration; [`graphs`]: liveness with links that stay cut; [`degradation`]: sick nodes and overload; [`formation`]: clusters that form by themselves; [`incident`]: replays of recorded production nodes; `cli/`: the subcommands that run seeds, for any workload |
+//! | `scenario/` | text scenarios, and the interactive cluster of `raft-sim play` |
+//! | [`incident`] | replays of the recordings of production nodes |
+//! | `checks/` | checks of `raft-core` itself: `explore/` tries every execution, `graphs/` keeps links cut, and `degradation/` has gray failures and overload |
+//! | `cli/` | the subcommands that run seeds, for any workload |
 //! | `bin/` | the command `raft-sim`, with the other subcommands |
+//! | `guide/` | the pages of the manual, generated from `docs/` |
+//!
+//! `scenario/`, `checks/` and `cli/` serve the command, and are compiled only with the feature `cli`.
+//! Of these, only `Simulation::main` is part of the API.
 //!
 //! # Out of scope
 //!
 //! Threads and sockets: `raft-threaded` is tested with real ones.
 
 #![forbid(unsafe_code)]
+#![cfg_attr(
+    not(feature = "cli"),
+    allow(dead_code, unused_imports, reason = "the command uses these")
+)]
 
 #[cfg(test)]
 #[macro_use]
@@ -101,14 +114,27 @@
 mod seeded;
 
 mod analysis;
-mod base;
+#[cfg(feature = "cli")]
+#[doc(hidden)]
+pub mod checks;
+#[cfg(feature = "cli")]
+#[doc(hidden)]
+pub mod cli;
 pub mod client;
 pub mod conformance;
+mod disk;
+mod draw;
 mod events;
+mod excerpts;
+mod hash;
 pub mod history;
+pub mod incident;
 mod judge;
+mod panics;
+#[cfg(feature = "cli")]
+#[doc(hidden)]
+pub mod scenario;
 mod simulation;
-mod tools;
 mod workload;
 mod world;
 
@@ -117,38 +143,34 @@ mod world;
 pub use raft_core;
 
 #[doc(inline)]
-pub use self::analysis::sweep;
-#[cfg(feature = "cli")]
-#[doc(hidden)]
-pub use self::tools::cli;
-#[doc(inline)]
-pub use self::tools::{degradation, explore, formation, graphs, incident, scenario};
-#[doc(inline)]
 pub use self::workload::upgrade;
 
 pub use self::analysis::schedule::{Schedule, ScheduleError};
 pub use self::analysis::shrink::Shrunk;
 pub use self::analysis::timeline::Timeline;
-pub use self::base::disk::{MemoryDisk, MemoryFile};
-pub use self::base::draw::Draw;
+pub use self::disk::{MemoryDisk, MemoryFile};
+pub use self::draw::Draw;
 pub use self::events::order::{AdminCommand, AdminCommandError};
-pub use self::events::step::{Death, Line, LineError, Repeat, Sent, Step, Trouble};
-pub use self::events::trace::{Clock, Fate, Happening, Trace, TraceEvent};
+pub use self::events::trace::{Trace, TraceEvent};
 pub use self::judge::{Invariant, Violation};
-pub use self::simulation::{
-    Asked, Fault, FaultKind, Plan, Profile, Report, Scope, Simulation, Target, Verdict,
-};
+pub use self::simulation::{Plan, Profile, Report, Simulation, Verdict};
 pub use self::workload::answers::Answers;
 pub use self::workload::coverage::Coverage;
 pub use self::workload::guidance::mutate_input;
-pub use self::workload::machine::{Machine, Methods};
-pub use self::workload::registers::{
-    RegisterCommand, RegisterQuery, RegisterReply, RegisterWorkload, Registers,
-};
+pub use self::workload::machine::Machine;
+pub use self::workload::registers::{RegisterCommand, RegisterQuery, RegisterWorkload, Registers};
+#[doc(no_inline)]
 pub use self::workload::upgrade::Upgrade;
 pub use self::workload::{NodeContext, Request, Workload};
-pub use self::world::player::Play;
 pub use self::world::{Cluster, Network};
+
+// Not part of the API: only the command `raft-sim` and the tests of this crate use these.
+#[doc(hidden)]
+pub use self::{
+    events::trace::{Fate, Happening},
+    simulation::{Asked, Fault, FaultKind, Target},
+    workload::machine::Methods,
+};
 
 #[cfg(any(doc, doctest))]
 #[rustfmt::skip]

@@ -5,7 +5,7 @@ use std::cell::Cell;
 use std::panic::{self, AssertUnwindSafe};
 use std::sync::Once;
 
-use super::text::one_line;
+use crate::excerpts::one_line;
 
 thread_local! {
     static IS_QUIET: Cell<bool> = const { Cell::new(false) };

@@ -9,7 +9,7 @@ use std::fmt::Write as _;
 
 use raft_core::planted::{Bug, plant};
 use raft_sim::Invariant;
-use raft_sim::explore::{Bounds, Limits, explore, wander};
+use raft_sim::checks::explore::{Bounds, Limits, explore, wander};
 
 const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/explorer.md");
 const HEAD: &str = "| id | fault | within | caught by | steps | states | simulator | walks |\n| --- | --- | --- | --- | --: | --: | --- | --: |\n";

@@ -40,10 +40,10 @@ use std::sync::{Mutex, PoisonError};
 use raft_core::planted::{Bug, plant};
 use raft_core::record::Recording;
 use raft_core::{Bytes, NodeId, Options, Span};
+use raft_sim::checks::degradation::Degradation;
+use raft_sim::checks::formation;
+use raft_sim::checks::graphs::{Course, Digraph};
 use raft_sim::client::ClientSimulation;
-use raft_sim::degradation::Degradation;
-use raft_sim::formation;
-use raft_sim::graphs::{Course, Digraph};
 use raft_sim::incident::Incident;
 use raft_sim::scenario::{self, ScenarioError};
 use raft_sim::{Invariant, Profile, RegisterWorkload, Report, Schedule, Simulation, Violation};
@@ -312,9 +312,9 @@ fn remote_clients_pass_without_a_bug() {
     ClientSimulation::new(load::mixed_load).check(0..SEEDS_MAX);
 }
 
-/// Returns the rule that a run of `raft-sim formation` breaks.
+/// Returns the code of the invariant that a run of `raft-sim formation` breaks.
 fn formation_rule(seed: u64) -> &'static str {
-    formation::run(seed).map_or_else(|failure| failure.rule.name(), |_| MISSED)
+    formation::run(seed).map_or_else(|failure| failure.violation.invariant.code(), |_| MISSED)
 }
 
 /// Runs of another kind than those of [`Simulation`].
@@ -340,8 +340,10 @@ fn own_runs(bug: Bug) -> Option<OwnRuns> {
 
 fn search(bug: Bug) -> Row {
     if let Some(runs) = own_runs(bug) {
+        // The run may have found a real fault instead.
+        let is_clean = |seed| without(bug, || (runs.rule_of)(seed) == MISSED);
         let seed = (0..SEEDS_MAX)
-            .find(|seed| (runs.rule_of)(*seed) != MISSED)
+            .find(|seed| (runs.rule_of)(*seed) != MISSED && is_clean(*seed))
             .unwrap_or(0);
         return Row {
             id: bug.id().to_string(),
@@ -400,7 +402,7 @@ fn search(bug: Bug) -> Row {
                 events: report.events,
                 steps: shrunk
                     .as_ref()
-                    .map_or(0, |shrunk| shrunk.lines.len() as u64),
+                    .map_or(0, |shrunk| Schedule::of(shrunk, None).step_count() as u64),
                 faults: shrunk.map(|shrunk| shrunk.plan.faults.len() as u64),
             };
         }
@@ -531,9 +533,9 @@ fn a_shrunk_schedule_fails_only_with_its_bug() {
                 .find(|seed| simulation.run(*seed).violation.is_some())
                 .unwrap();
             let shrunk = simulation.shrink(seed).unwrap();
-            assert!(!shrunk.lines.is_empty() && (shrunk.lines.len() as u64) < shrunk.events_before);
             let text = Schedule::of(&shrunk, Some(bug.id().to_string())).to_string();
             let schedule = Schedule::parse(&text).unwrap();
+            assert!((1..shrunk.events_before).contains(&(schedule.step_count() as u64)));
             (schedule, shrunk.violation)
         });
         assert_eq!(
@@ -620,7 +622,7 @@ fn recordings_name_the_promise_that_a_bug_broke() {
             let schedule = found.schedule().unwrap().schedule;
             let (violation, shrunk) = schedule.shrink_with(|_| {}).unwrap();
             assert_eq!(violation.invariant, Invariant::DurablePromises);
-            assert!(shrunk.lines.len() <= 12, "{shrunk}");
+            assert!(shrunk.step_count() <= 12, "{shrunk}");
             files
         });
         // A node without the bug gets the same messages, and keeps its promises.

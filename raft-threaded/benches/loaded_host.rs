@@ -101,7 +101,7 @@ fn main() -> Fallible<()> {
                 clients.len() as u64
             }
             ["STOP_CLOCK"] => {
-                raft_threaded::stop_clock();
+                raft_threaded::os::clock::stop_clock();
                 0
             }
             ["LOAD", commands_each] => load(clients, commands_each.parse()?)?,

@@ -57,6 +57,7 @@
 //! | --- | --- |
 //! | create a cluster | [`init`], [`InitialMember`] |
 //! | run a node | [`Server`], [`ServerOptions`], [`ServerStatus`] |
+//! | admit no strangers | [`Secret`], [`TlsOptions`], [`Password`] |
 //! | send commands and queries | [`Client`], [`Session`], [`AsyncSession`], [`RemoteClient`], [`ClientError`] |
 //! | learn of changes | [`Client::watch`], [`RemoteClient::watch`], [`Watch`] |
 //! | operate a cluster from another process | [`RemoteAdmin`] |
@@ -64,9 +65,11 @@
 //! | add a node | [`init_joiner`], [`Joiner`] |
 //! | run many groups in one process | [`Host`], [`init_first_host`], [`init_host`], [`HostOptions`], [`HostStatus`] |
 //! | use many groups from another process | [`RemoteHosts`] |
+//! | carry the messages between nodes yourself | [`Transport`], [`Mailbox`], [`conformance`] |
+//! | serve a protocol of your own on the driving thread | [`front`], [`net`] |
 //! | test without sockets and files | [`Network`] |
 //!
-//! The [`guide`] covers embedding and operations. Only authors of a transport need [`custom_transport`].
+//! The [`guide`] covers embedding and operations.
 //!
 //! # In one process
 //!
@@ -107,72 +110,71 @@
 //!
 //! | module | contents |
 //! | --- | --- |
-//! | `bin/raft-kv/` | the program: its arguments and commands |
-//! | `kv/` | the key-value server for Redis clients; `kv/store/` has all code that can make its replicas differ |
+//! | `bin/raft-hosts/` | the command for operators of hosts |
 //! | `remote/` | sockets and threads for the client and the port of `raft_core::remote` |
-//! | `host/` | starting and stopping hosts, and requests to them |
-//! | `server/` | starting and stopping servers, clients in the same process, metrics |
+//! | `server/`, `host/` | starting and stopping servers; the same for hosts, and requests to them. Neither imports the other |
+//! | `client/`, `metrics/` | clients in the same process; metrics and probes over HTTP |
+//! | `ports` | the threads and counters of the ports for clients in other processes |
+//! | [`front`] | the public items of the extension point, from `runtime/` |
 //! | `runtime/` | the main loop (`main_loop/`), the replica of a server (`single/`) or those of a host (`hosted/`), the clients of a replica (`group/`), log lines and the status (`report/`) |
 //! | `transport/` | messages between nodes: over TCP, in one process, or by a custom transport |
 //! | `storage/` | disks, data folders, and the threads that write the log and snapshots |
-//! | `net/` | sockets, name lookup, TLS and passwords |
-//! | `types/` | errors, the status, addresses |
-//! | `base/` | the clock, queues between threads, text |
+//! | [`net`] | sockets, name lookup, TLS and passwords |
+//! | `status/`, `error/` | the status of servers and hosts, and their health; errors, and the advice in them |
+//! | `address/`, `membership`, `log_limit` | parsing of ids and addresses; the arguments of membership changes; a limit for repeated log lines |
+//! | `threads/` | starting threads; the queues and timers between them |
+//! | [`os`], [`text`], `mutex` | clocks, memory and file permissions; texts as people save them; locks that ignore poisoning |
+//!
+//! # Features
+//!
+//! `tls` and `metrics` are on by default. The README lists all features.
 //!
 //! # Deliberately absent
 //!
 //! No async runtime, no thread per connection, no clock in the state machine. All consensus decisions are made in
 //! [`raft_core`]; this crate connects it to disks, sockets and threads.
-
-#![forbid(unsafe_code)]
 #![cfg_attr(
-    not(feature = "raft-kv"),
-    allow(
-        dead_code,
-        unreachable_pub,
-        reason = "lower layers do not know which items only `kv` uses; a build with it finds unused ones"
-    )
+    not(feature = "tls"),
+    doc = "\n[`Secret`]: crate\n[`TlsOptions`]: crate"
 )]
+#![forbid(unsafe_code)]
 
 #[cfg(test)]
 #[macro_use]
 #[path = "../tests/seeded/mod.rs"]
 mod seeded;
 
-mod base;
+mod address;
+mod client;
+mod error;
+#[cfg(test)]
+mod fixtures;
+pub mod front;
 #[cfg(any(doc, doctest))]
 #[rustfmt::skip]
 pub mod guide;
 mod host;
-#[cfg(feature = "raft-kv")]
-pub mod kv;
-mod net;
+mod log_limit;
+mod membership;
+#[cfg(feature = "metrics")]
+mod metrics;
+mod mutex;
+pub mod net;
+pub mod os;
+mod ports;
 mod remote;
 mod runtime;
 mod server;
+mod status;
 mod storage;
+pub mod text;
+mod threads;
 mod transport;
-mod types;
 
 pub mod custom_transport {
-    //! Items for authors of transports: [`Transport`] and [`Mailbox`] for one of your own, and the handshake of connections.
+    //! Items for authors of transports, which carry the messages between nodes.
 
-    pub use crate::transport::{
-        FrameError, Hello, HelloError, Introduction, Mailbox, Opening, Transport,
-    };
-}
-
-#[cfg(feature = "raft-kv")]
-pub mod resp {
-    //! The Redis serialization protocol (RESP), for servers and clients.
-    //!
-    //! Requests are flat arrays of bulk strings, or inline lines. The parser supports nothing else, so no input can cause
-    //! recursion. Replies use version 2 or 3, as the client requested with `HELLO`.
-
-    pub use crate::kv::resp::{
-        Limits, Link, ParseError, Parser, Protocol, Reply, ReplyError, ReplyType, Request, connect,
-        read_reply, write_request,
-    };
+    pub use crate::transport::{Mailbox, Transport};
 }
 
 /// The version of `raft-core` whose types appear in this API.
@@ -181,37 +183,49 @@ pub use raft_core;
 #[doc(no_inline)]
 pub use raft_core::replica::ImportOptions;
 
-#[doc(hidden)]
-pub use self::base::clock::stop_clock;
-#[doc(no_inline)]
-pub use self::custom_transport::{
-    FrameError, Hello, HelloError, Introduction, Mailbox, Opening, Transport,
+pub use self::address::{
+    InvalidAddress, InvalidNode, List, ListenAddressError, NodeIdError, list_of, parse_address,
+    parse_listen_address, parse_member_address, parse_node_id, parse_nodes, split_list,
 };
+pub use self::client::Client;
+pub use self::client::futures::AsyncClient;
+pub use self::client::pending::Pending;
+pub use self::client::processors::CallError;
+pub use self::client::queue::Queue;
+pub use self::client::session::{AsyncSession, Session};
+pub use self::client::watch::{Watch, WatchError};
+#[doc(no_inline)]
+pub use self::custom_transport::{Mailbox, Transport};
+pub use self::error::admin::AdminError;
+pub use self::error::host::HostError;
+pub use self::error::peers::PeersError;
+pub use self::error::retry::Retry;
+pub use self::error::{ClientError, JoinerError, SalvageError, StartError, StopError};
 pub use self::host::Host;
 pub use self::host::admin::HostAdmin;
 pub use self::host::options::HostOptions;
 pub use self::host::start::{init_first_host, init_host};
+pub use self::membership::MoveError;
+pub use self::membership::{Force, Joiner, MemberRole, SoloOutcome};
+#[cfg(feature = "metrics")]
+pub use self::metrics::{serve_metrics, serve_metrics_with_reads};
 pub use self::net::password::{Password, PasswordError};
 #[cfg(feature = "tls")]
 pub use self::net::tls::{Secret, SecretError, SecretRound, TlsOptions};
-#[doc(hidden)]
-pub use self::remote::check_client_frames;
 pub use self::remote::{
     AsyncRemoteClient, ClientPort, RemoteAdmin, RemoteClient, RemoteError, RemoteHosts,
     RemoteMember, RemoteOptions, RemoteStatus,
 };
 pub use self::runtime::leadership::LeadershipEvents;
-pub use self::server::client::Client;
-pub use self::server::client::futures::AsyncClient;
-pub use self::server::client::pending::Pending;
-pub use self::server::client::processors::CallError;
-pub use self::server::client::queue::Queue;
-pub use self::server::client::session::{AsyncSession, Session};
-pub use self::server::client::watch::{Watch, WatchError};
-#[cfg(feature = "metrics")]
-pub use self::server::metrics::{serve_metrics, serve_metrics_with_reads};
 pub use self::server::network::{Network, NetworkOptions};
 pub use self::server::{Server, ServerOptions, conformance};
+pub use self::status::health::HealthIssue;
+pub use self::status::host::{GroupStatus, GroupTroubles, HostStatus, LinkStatus};
+pub use self::status::log_stats::SyncTimes;
+pub use self::status::{
+    CertificateStatus, DivergenceStatus, FormatsStatus, LeaderChangeStatus, MachineCallsStatus,
+    MemberStatus, NodeStatus, ReceivingStatus, ReplicationStatus, ServerStatus, SpaceStatus,
+};
 pub use self::storage::disk::file::{FileDisk, NamedFile};
 pub use self::storage::disk::memory::{MemoryDisk, MemoryFile};
 pub use self::storage::folder::backup::{
@@ -231,21 +245,3 @@ pub use self::storage::folder::target::mark_unfinished;
 pub use self::storage::folder::{
     InitialMember, identity_of, init, init_if_empty, init_joiner, inspect,
 };
-pub use self::types::address::{
-    AddressError, InvalidAddress, InvalidNode, ListenAddressError, NodeIdError, check_address,
-    parse_address, parse_listen_address, parse_node_id, parse_nodes, split_list,
-};
-pub use self::types::admin_error::AdminError;
-pub use self::types::error::{ClientError, JoinerError, SalvageError, StartError, StopError};
-pub use self::types::host_error::HostError;
-pub use self::types::host_status::{GroupStatus, GroupTroubles, HostStatus, LinkStatus};
-pub use self::types::log_stats::SyncTimes;
-pub use self::types::membership::MoveError;
-pub use self::types::membership::{Force, Joiner, MemberRole, SoloOutcome};
-pub use self::types::peers_error::PeersError;
-pub use self::types::retry::Retry;
-pub use self::types::status::{
-    CertificateStatus, DivergenceStatus, FormatsStatus, LeaderChangeStatus, MachineCallsStatus,
-    MemberStatus, NodeStatus, ReceivingStatus, ReplicationStatus, ServerStatus, SpaceStatus,
-};
-pub use self::types::trouble::HealthIssue;

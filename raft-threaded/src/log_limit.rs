@@ -12,15 +12,15 @@ const AGAIN_AFTER: Span = Span(600_000_000_000);
 /// Maximum number of remembered reasons. There are a few for each peer, unless something abuses the port.
 const REMEMBERED_MAX: usize = 256;
 
-/// The reasons that were logged, by address and text, with their times.
+/// A limit for repeated log lines: a text about an address is logged once in ten minutes.
 #[derive(Debug, Default)]
-pub(crate) struct LogLimit {
+pub struct LogLimit {
     told: VecMap<(Option<IpAddr>, String), Time>,
 }
 
 impl LogLimit {
     /// Returns whether a reason has not been logged recently, and records it as logged.
-    pub(crate) fn allows(&mut self, from: Option<IpAddr>, why: String, now: Time) -> bool {
+    pub fn allows(&mut self, from: Option<IpAddr>, why: String, now: Time) -> bool {
         self.told.retain(|_, since| now < *since + AGAIN_AFTER);
         if self.told.contains_key(&(from, why.clone())) {
             return false;

@@ -1,45 +1,7 @@
 //! Types for changes of membership.
 
+pub use raft_core::engine::{Force, Joiner, MemberRole};
 use raft_core::{ClusterId, MemberChange, NodeId, StorageId};
-use serde::{Deserialize, Serialize};
-
-/// A node that is to join a cluster. Either it runs on an empty store ([`crate::init_joiner`]) and waits, or it is a
-/// former member that joins again with its data.
-///
-/// ```
-/// use raft_core::NodeId;
-/// use raft_threaded::{Joiner, MemberRole};
-///
-/// let joiner = Joiner { node: NodeId(4), address: "db4:7104".into(), part: MemberRole::Voter };
-/// ```
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Joiner {
-    /// The node's id.
-    pub node: NodeId,
-    /// The address on which the node listens for peers: `host:port`.
-    pub address: String,
-    /// The role of the node in the cluster.
-    pub part: MemberRole,
-}
-
-/// The role of a member in its cluster: voter or learner.
-#[doc(alias("Role", "suffrage"))]
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum MemberRole {
-    /// Receives all entries and votes, after it has caught up.
-    Voter,
-    /// Receives all entries and does not vote.
-    Learner,
-}
-
-/// Whether to skip the checks that protect other members.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Force {
-    /// Refuse an action that may harm other members.
-    No,
-    /// Skip these checks.
-    Yes,
-}
 
 /// The result of making a node a single-node cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,9 +15,11 @@ pub struct SoloOutcome {
 
 /// A member and its new address.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Move {
-    pub(crate) node: NodeId,
-    pub(crate) address: String,
+pub struct Move {
+    /// The member.
+    pub node: NodeId,
+    /// The address on which it listens for peers: `host:port`.
+    pub address: String,
 }
 
 /// Reasons why a member's address was not changed: the member was not found at the new one.

@@ -7,10 +7,10 @@ use std::thread::JoinHandle;
 
 use raft_core::remote::Port;
 
-use crate::base::inbox::Wakeup;
-use crate::base::mutex::lock;
+use crate::mutex::lock;
 use crate::net::security::Security;
-use crate::types::status::ServerStatus;
+use crate::status::ServerStatus;
+use crate::threads::inbox::Wakeup;
 
 /// Counters of all client ports of a server.
 #[derive(Debug, Default)]
@@ -26,7 +26,7 @@ pub(crate) struct Counts {
 
 impl Counts {
     /// Creates the counters of a server whose history follows this count of refusals.
-    pub(super) fn sharing(refused: Arc<AtomicU64>) -> Self {
+    pub(crate) fn sharing(refused: Arc<AtomicU64>) -> Self {
         Self {
             refused,
             ..Self::default()

@@ -1,4 +1,4 @@
-//! Texts as people type them and as editors save them. The library and `raft-kv` both compile this file.
+//! Texts as people type them and as editors save them.
 //!
 //! Invariant: only characters around the content are dropped, never some inside it.
 
@@ -9,17 +9,21 @@ use std::os::fd::AsFd as _;
 use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
 use std::path::Path;
 use std::str::FromStr;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
+
+use crate::mutex::lock;
 
 /// Returns a text without the spaces and invisible characters around it, which come from copying.
-pub(crate) fn trimmed(text: &str) -> &str {
+#[must_use]
+pub fn trimmed(text: &str) -> &str {
     text.trim_matches(|c: char| {
         c.is_whitespace() || matches!(c, '\u{feff}' | '\u{200b}'..='\u{200f}' | '\u{2060}')
     })
 }
 
 /// Parses a whole number. Single underscores may separate its digits: `1_000`.
-pub(crate) fn number<N: FromStr>(text: &str) -> Option<N> {
+#[must_use]
+pub fn number<N: FromStr>(text: &str) -> Option<N> {
     let digits = trimmed(text);
     let digits = digits.strip_prefix('+').unwrap_or(digits);
     let is_number = |group: &str| !group.is_empty() && group.bytes().all(|b| b.is_ascii_digit());
@@ -31,7 +35,7 @@ pub(crate) fn number<N: FromStr>(text: &str) -> Option<N> {
 const BYTES_MAX: u64 = 1 << 20;
 
 /// The path of standard input.
-pub(crate) const STANDARD_INPUT: &str = "/dev/stdin";
+pub const STANDARD_INPUT: &str = "/dev/stdin";
 
 /// The texts of the pipes that this process has inherited, by device and inode. Such a pipe gives
 /// its text once, but certificates are read for each connection of a client, and after a reset.
@@ -61,7 +65,7 @@ pub(crate) fn read(file: &Path) -> io::Result<Vec<u8>> {
         return read_limited(opened);
     }
     let pipe = (found.dev(), found.ino());
-    let mut piped = PIPED.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut piped = lock(&PIPED);
     if let Some(bytes) = piped.get(&pipe) {
         return Ok(bytes.clone());
     }
@@ -85,7 +89,7 @@ fn read_limited(file: File) -> io::Result<Vec<u8>> {
 /// # Errors
 ///
 /// If the file cannot be read, or has another encoding. The error names the line.
-pub(crate) fn read_text(file: &Path) -> io::Result<String> {
+pub fn read_text(file: &Path) -> io::Result<String> {
     String::from_utf8(decode(read(file)?)?).map_err(|error| {
         let valid = &error.as_bytes()[..error.utf8_error().valid_up_to()];
         let line = 1 + valid.iter().filter(|byte| **byte == b'\n').count();

@@ -94,9 +94,11 @@ fn answer(choices: &mut Words<'_>, status: &Status<'_>, asked: &Body) -> arbitra
     Ok(match asked {
         Body::RequestPreVote { .. } => Body::PreVoteReply {
             granted: choices.ratio(3, 4)?,
+            versions: None,
         },
         Body::RequestVote { .. } => Body::VoteReply {
             granted: choices.ratio(3, 4)?,
+            versions: None,
         },
         Body::AppendEntries {
             previous, entries, ..

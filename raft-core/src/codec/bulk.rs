@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 use bytes::{Buf, Bytes};
 
 use crate::entry::{Entry, Payload};
-use crate::types::{EntryId, Index, Term};
+use crate::primitives::{EntryId, Index, Term};
 
 use super::payload::copy_payload;
 use super::{DecodeError, decode_value, encode_value, value_bytes};

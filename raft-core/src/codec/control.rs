@@ -8,9 +8,11 @@
 use alloc::vec::Vec;
 
 use crate::message::{AppendOutcome, Body, Envelope};
-use crate::types::{Boot, ClusterId, EntryId, GroupId, Index, Member, NodeId, StorageId, Term};
+use crate::primitives::{
+    Boot, ClusterId, EntryId, GroupId, Index, Member, NodeId, StorageId, Term,
+};
 
-use super::encode_value;
+use super::{WrittenBody, encode_value, to_wire_form};
 
 /// The positions of variants in [`Body`] and [`AppendOutcome`].
 const APPEND_ENTRIES: u8 = 4;
@@ -63,7 +65,19 @@ pub(super) fn encode(envelope: &Envelope, out: &mut Vec<u8>) {
     let end = start + writer.length;
     out.truncate(end);
     if !is_frequent {
-        encode_value(body, out);
+        encode_other(envelope, start, out);
+    }
+}
+
+/// Completes the control part of a rare message, which `out` has from `start` on without its body.
+#[inline(never)]
+fn encode_other(envelope: &Envelope, start: usize, out: &mut Vec<u8>) {
+    if to_wire_form(envelope.session, &envelope.body).is_some() {
+        // Its wire form may have another session.
+        out.truncate(start);
+        encode_value(envelope, out);
+    } else {
+        encode_value(&WrittenBody(&envelope.body), out);
     }
 }
 
@@ -220,7 +234,7 @@ mod tests {
     use super::*;
     use crate::codec::{decode_value, value_bytes};
     use crate::message::Session;
-    use crate::types::Identity;
+    use crate::primitives::Identity;
 
     /// The first and the last number of each length.
     const NUMBERS: [u64; 8] = [0, 250, 251, 0xffff, 1 << 16, 0xffff_ffff, 1 << 32, u64::MAX];

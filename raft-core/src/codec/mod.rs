@@ -12,12 +12,17 @@ mod control;
 #[cfg(feature = "described")]
 pub(crate) mod described;
 mod envelope;
+pub(crate) mod extension;
 pub(crate) mod fingerprint;
+#[doc(hidden)]
+pub mod greeting;
 pub(crate) mod outline;
 mod payload;
+pub(crate) mod session;
 pub(crate) mod state_hash;
 pub(crate) mod typed;
 pub(crate) mod variants;
+mod wire_form;
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -31,6 +36,8 @@ pub(crate) use self::bulk::{need, put_length};
 pub use self::envelope::{
     decode_envelope, decode_envelope_copied, encode_bulk, encode_control, has_bulk,
 };
+pub(crate) use self::wire_form::WrittenBody;
+pub use self::wire_form::{from_wire_form, to_wire_form};
 
 /// The id of this encoding in handshakes and file headers. Another encoding needs another number.
 pub const CODEC_ID: u8 = 1;
@@ -45,7 +52,6 @@ pub const FORMAT_VERSION: u16 = 1;
 pub const FORMAT_MINOR: u16 = 6;
 
 /// The advice to a node or client that is known to run a release before the last one.
-#[doc(hidden)]
 pub const UPGRADE_ADVICE: &str = "upgrade all nodes and clients to 0.1.2 first";
 
 /// The largest size of a control part, and of a configuration in an entry.

@@ -15,7 +15,7 @@ use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::entry::{Entry, Payload};
-use crate::types::EntryId;
+use crate::primitives::EntryId;
 
 use super::{DecodeError, encode_number, encode_value, take_value};
 

@@ -1,78 +1,39 @@
-//! Messages whose fields have reserved values, because `Body` is closed.
+//! The values that a request has in [`Session::added`], because its replies have to return them.
 //!
-//! Read first: the page on the peer protocol, which lists all such values.
+//! Read first: "Reserved values" on the page on the peer protocol.
 //!
-//! Invariant: no other module of the node reads or builds these values.
+//! Invariant: no module outside the codec knows their bits.
 
-use alloc::vec::Vec;
+use crate::message::Session;
+use crate::primitives::{Boot, Index, SnapshotTicket, Term};
 
-use bytes::Bytes;
+/// The value in the campaigns of a cluster without a first leader.
+const ASKS_VERSIONS: Index = Index(u64::from_le_bytes(*b"raft-ver"));
 
-use crate::membership::versions::Versions;
-use crate::message::{Body, DiskHealth, Envelope, Session};
-use crate::types::{Boot, Index, Round, Span, Term};
-
-/// A member's report of its disk to members that do not lead. It travels as the reply to no
-/// heartbeat.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct DiskReport(pub(crate) DiskHealth);
-
-impl DiskReport {
-    #[inline]
-    pub(crate) fn decode(envelope: &Envelope) -> Option<Self> {
-        let Body::HeartbeatReply { disk, .. } = envelope.body else {
-            return None;
-        };
-        // The session of a real reply has the leader's term, which is never 0.
-        (envelope.session == Session::default()).then_some(Self(disk))
+impl Session {
+    /// Returns the session of a campaign that also asks the voters for their versions.
+    pub(crate) const fn asking_for_versions(mut self) -> Self {
+        self.added = ASKS_VERSIONS;
+        self
     }
 
-    /// Puts the report into an envelope that has its sender and its receiver.
-    pub(crate) fn encode(self, envelope: &mut Envelope) {
-        // The report must not change the receiver's term.
-        envelope.term = Term(0);
-        envelope.session = Session::default();
-        envelope.body = Body::HeartbeatReply {
-            round: Round(0),
-            received: Index(0),
-            matched: Index(0),
-            promised: Span(0),
-            disk: self.0,
-        };
+    pub(crate) fn asks_for_versions(self) -> bool {
+        self.added == ASKS_VERSIONS
     }
-}
 
-/// The versions of the founders of a cluster, in [`Session::added`] of its first elections.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum FoundingMark {
-    /// A candidate asks. A voter of the last release returns this unchanged.
-    Question,
-    /// A voter offers these versions.
-    Answer(Versions),
-}
-
-impl FoundingMark {
-    const QUESTION: Index = Index(u64::from_le_bytes(*b"raft-ver"));
-    /// Set in every answer. The versions have the other bits.
-    const ANSWER_BIT: u64 = 1 << 63;
-
-    pub(crate) fn decode(session: Session) -> Option<Self> {
-        if session.added.0 & Self::ANSWER_BIT != 0 {
-            let bytes = (session.added.0 ^ Self::ANSWER_BIT).to_le_bytes();
-            return Some(Self::Answer(Versions::from_bytes(bytes)));
+    /// Returns the session of a request for a part of a snapshot, of at most `length` bytes. The
+    /// ticket and the length tell its reply from those to earlier requests.
+    pub(crate) const fn for_part(ticket: SnapshotTicket, length: u64) -> Self {
+        Self {
+            term: Term(0),
+            added: Index(length),
+            counter: ticket.0,
         }
-        (session.added == Self::QUESTION).then_some(Self::Question)
     }
 
-    /// Returns the session with this mark in place of its own.
-    pub(crate) fn encode(self, session: Session) -> Session {
-        let added = match self {
-            Self::Question => Self::QUESTION,
-            Self::Answer(versions) => {
-                Index(Self::ANSWER_BIT | u64::from_le_bytes(versions.to_bytes()))
-            }
-        };
-        Session { added, ..session }
+    /// Returns the length in the session of a request for a part, or of its reply.
+    pub(crate) const fn part_length(self) -> u64 {
+        self.added.0
     }
 }
 
@@ -101,12 +62,13 @@ impl Forwarder {
 /// of later ones, so the epoch counts how often it has used 2^32 of them, starting from the seed.
 /// The mark, the epoch and the sequence share [`Session::added`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct ForwardSession {
+pub(crate) struct ForwardExchange {
     /// The term of the leader.
     term: Term,
     epoch: u64,
     number: u64,
-    pub(crate) mark: Mark,
+    /// Whether the sender has repeated the request. The network may duplicate others, too.
+    pub(crate) is_repeated: bool,
     /// `None` in other messages than proposals.
     pub(crate) sequence: Option<Sequence>,
 }
@@ -118,25 +80,13 @@ pub(crate) struct Sequence {
     pub(crate) pass: u8,
     /// The number of the message that the leader has to accept first, if there is one.
     pub(crate) previous: Option<u64>,
-    /// The lowest number for which the sender may still want a reply. In a [`Mark::Receipt`], it is
-    /// the highest that the leader has accepted. `None` if it is too far back.
+    /// The lowest number for which the sender may still want a reply. In a receipt, it is the
+    /// highest that the leader has accepted. `None` if it is too far back.
     pub(crate) bound: Option<u64>,
 }
 
 impl Sequence {
     pub(crate) const PASSES: u8 = 1 << PASS_BITS;
-}
-
-/// The part of a message in the repetition of a request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Mark {
-    None = 0,
-    /// The sender has repeated the request. The network may duplicate unmarked ones, too.
-    Repeated = 1,
-    /// The reply to a repetition: the request is still in progress, and the outcome means nothing.
-    UnderWay = 2,
-    /// A reply without outcomes, which tells how far the leader has accepted proposals.
-    Receipt = 3,
 }
 
 // The fields of `Session::added`, from its lowest bit on. The sequence begins with a bit that is
@@ -146,6 +96,10 @@ const EPOCH_BITS: u32 = 30;
 const PASS_BITS: u32 = 4;
 const PREVIOUS_BITS: u32 = 11;
 const BOUND_BITS: u32 = 16;
+
+/// The mark of a repetition. The other marks stand for messages: see `wire_form.rs`.
+const REPEATED: u64 = 1;
+pub(super) const MARK_MASK: u64 = ones(MARK_BITS);
 
 /// Returns a number of `bits` ones.
 const fn ones(bits: u32) -> u64 {
@@ -159,7 +113,7 @@ const fn take_bits(word: &mut u64, bits: u32) -> u64 {
     taken
 }
 
-impl ForwardSession {
+impl ForwardExchange {
     /// Returns the session of the message with this number.
     pub(crate) const fn new(term: Term, sender: Forwarder, number: u64) -> Self {
         let epochs = number.saturating_sub(sender.boot.first_number()) >> 32;
@@ -167,7 +121,7 @@ impl ForwardSession {
             term,
             epoch: epochs.wrapping_add(sender.first_epoch) & ones(EPOCH_BITS),
             number,
-            mark: Mark::None,
+            is_repeated: false,
             sequence: None,
         }
     }
@@ -176,12 +130,7 @@ impl ForwardSession {
     pub(crate) fn decode(session: Session) -> Self {
         let number = session.counter;
         let mut rest = session.added.0;
-        let mark = match take_bits(&mut rest, MARK_BITS) {
-            1 => Mark::Repeated,
-            2 => Mark::UnderWay,
-            3 => Mark::Receipt,
-            _ => Mark::None,
-        };
+        let is_repeated = take_bits(&mut rest, MARK_BITS) == REPEATED;
         let epoch = take_bits(&mut rest, EPOCH_BITS);
         let has_sequence = take_bits(&mut rest, 1) == 1;
         let pass = take_bits(&mut rest, PASS_BITS).to_le_bytes()[0];
@@ -200,7 +149,7 @@ impl ForwardSession {
             term: session.term,
             epoch,
             number,
-            mark,
+            is_repeated,
             sequence,
         }
     }
@@ -221,7 +170,7 @@ impl ForwardSession {
         added = added << EPOCH_BITS | self.epoch;
         Session {
             term: self.term,
-            added: Index(added << MARK_BITS | self.mark as u64),
+            added: Index(added << MARK_BITS | u64::from(self.is_repeated)),
             counter: self.number,
         }
     }
@@ -233,36 +182,16 @@ impl ForwardSession {
         }
     }
 
-    pub(crate) const fn marked(self, mark: Mark) -> Self {
-        Self { mark, ..self }
+    pub(crate) const fn repeated(self, is_repeated: bool) -> Self {
+        Self {
+            is_repeated,
+            ..self
+        }
     }
 
     /// Returns whether this run of the sender has made the session, and no earlier one.
     pub(crate) const fn is_of(self, sender: Forwarder) -> bool {
         self.epoch == Self::new(self.term, sender, self.number).epoch
-    }
-}
-
-/// The content of `Body::ForwardProposals`.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Forwarded<'a> {
-    Proposals(&'a [Bytes]),
-    /// A message without proposals. With a new number, it shows the leader whether the one before
-    /// has arrived. With a [repeated](Mark::Repeated) one, it asks for the reply again.
-    GapProbe,
-}
-
-impl<'a> Forwarded<'a> {
-    pub(crate) const GAP_PROBE: Body = Body::ForwardProposals {
-        commands: Vec::new(),
-    };
-
-    pub(crate) const fn decode(commands: &'a [Bytes]) -> Self {
-        if commands.is_empty() {
-            Self::GapProbe
-        } else {
-            Self::Proposals(commands)
-        }
     }
 }
 
@@ -277,7 +206,7 @@ mod tests {
     #[test]
     fn seeds_that_differ_in_any_one_bit_give_different_sessions() {
         let boot = Boot(7);
-        let session = ForwardSession::new(Term(3), Forwarder::new(boot, 0), boot.first_number());
+        let session = ForwardExchange::new(Term(3), Forwarder::new(boot, 0), boot.first_number());
         for bit in 0..u128::BITS {
             assert!(!session.is_of(Forwarder::new(boot, 1 << bit)), "bit {bit}");
         }
@@ -287,10 +216,11 @@ mod tests {
     fn the_epoch_and_the_mark_share_a_field_without_mixing() {
         let boot = Boot(7);
         let number = boot.first_number() + (5 << 32) + 9;
-        for (mark, added) in [(Mark::None, 20), (Mark::Repeated, 21), (Mark::UnderWay, 22)] {
-            let session = ForwardSession::new(Term(3), sender(boot, 0), number).marked(mark);
+        for (is_repeated, added) in [(false, 20), (true, 21)] {
+            let session =
+                ForwardExchange::new(Term(3), sender(boot, 0), number).repeated(is_repeated);
             assert_eq!(session.encode().added, Index(added));
-            assert_eq!(ForwardSession::decode(session.encode()), session);
+            assert_eq!(ForwardExchange::decode(session.encode()), session);
             assert!(session.is_of(sender(boot, 0)));
             assert!(!session.is_of(sender(Boot(8), 0)) && !session.is_of(sender(boot, 1)));
         }
@@ -306,10 +236,10 @@ mod tests {
             bound: bound.map(|distance| number - distance),
         };
         let sent = |sequence| {
-            let session = ForwardSession::new(Term(3), sender(boot, u64::MAX), number);
+            let session = ForwardExchange::new(Term(3), sender(boot, u64::MAX), number);
             let session = session.in_sequence(sequence);
-            let decoded = ForwardSession::decode(session.marked(Mark::Receipt).encode());
-            assert!(decoded.is_of(sender(boot, u64::MAX)) && decoded.mark == Mark::Receipt);
+            let decoded = ForwardExchange::decode(session.repeated(true).encode());
+            assert!(decoded.is_of(sender(boot, u64::MAX)) && decoded.is_repeated);
             decoded.sequence
         };
         for kept in [
@@ -321,18 +251,5 @@ mod tests {
         }
         let far = sequence(Some(2_047), Some(65_535));
         assert_eq!(sent(far), Some(sequence(None, None)));
-    }
-
-    #[test]
-    fn only_a_reply_without_a_session_reports_a_disk() {
-        let report = DiskReport(DiskHealth::Full);
-        let mut envelope = Envelope::blank();
-        envelope.term = Term(3);
-        assert_eq!(DiskReport::decode(&envelope), None);
-        report.encode(&mut envelope);
-        assert_eq!(envelope.term, Term(0));
-        assert_eq!(DiskReport::decode(&envelope), Some(report));
-        envelope.session.term = Term(3);
-        assert_eq!(DiskReport::decode(&envelope), None);
     }
 }

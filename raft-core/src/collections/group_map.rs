@@ -6,7 +6,7 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use core::ops::{Index, IndexMut};
 
-use super::GroupId;
+use crate::primitives::GroupId;
 
 /// The position of a value in the map. It is used again, so the removal of a value has to clear every reference to it.
 pub(crate) type SlotIndex = usize;

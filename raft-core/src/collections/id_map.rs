@@ -9,7 +9,7 @@ use core::ops::Index;
 use core::panic::{RefUnwindSafe, UnwindSafe};
 use core::{fmt, mem};
 
-use crate::types::{GroupId, RequestId};
+use crate::primitives::{GroupId, RequestId};
 
 /// A key of an [`IdMap`].
 pub trait Id: Copy {

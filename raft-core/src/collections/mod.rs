@@ -1,4 +1,4 @@
-//! Ordered maps and sorting that compile to little code. Not a part of the public API.
+//! Maps, queues, boxes and sorting that take little code or memory. Not a part of the public API.
 //!
 //! The compiler generates a whole B-tree for each pair of key and value types, and a whole sort for
 //! each comparison, also to `collect` a `BTreeMap` or `BTreeSet`. Choose as follows:
@@ -12,7 +12,11 @@
 //!
 //! Invariant: a method with the name of one in the standard library has the same result.
 
+pub(crate) mod group_map;
 mod id_map;
+pub(crate) mod lazy_box;
+pub(crate) mod pending_ids;
+pub(crate) mod short_queue;
 #[cfg(test)]
 mod tests;
 mod vec_map;

@@ -11,7 +11,7 @@ use core::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
-use crate::types::RequestId;
+use crate::primitives::RequestId;
 
 /// A set of ids.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]

@@ -9,7 +9,7 @@ use bincode::config::standard;
 use bincode::serde::{decode_from_slice, encode_to_vec};
 
 use super::{IdMap, VecMap, map_of, set_of, sort_by_key};
-use crate::types::GroupId;
+use crate::primitives::GroupId;
 
 /// Everything that a value gives to a hasher.
 #[derive(Debug, Default, PartialEq)]

@@ -40,14 +40,13 @@ use core::fmt;
 use rand_chacha::ChaCha8Rng;
 use rand_core::SeedableRng;
 
+use crate::collections::{IdMap, VecMap};
+use crate::connectivity::Connectivity;
 use crate::error::OptionsError;
 use crate::event::{Event, Input};
 use crate::message::{Body, Envelope};
-use crate::replica::Headroom;
-use crate::replica::{Notification, Replica, SnapshotDone, StateMachine};
-use crate::types::collections::{IdMap, VecMap};
-use crate::types::connectivity::Connectivity;
-use crate::types::{GroupId, NodeId, RequestId, Time};
+use crate::primitives::{GroupId, NodeId, RequestId, Time};
+use crate::replica::{Headroom, Replica, SnapshotDone, StateMachine};
 
 use self::campaigns::admission::Campaigns;
 use self::creation::calls::Calls;
@@ -55,15 +54,16 @@ use self::creation::twins::Twins;
 use self::hosts::agreements::Agreements;
 use self::hosts::host_index::HostIndex;
 use self::hosts::known_hosts::KnownHosts;
-pub use self::interface::host::{GroupsError, GroupsInput, GroupsOutput, GroupsStatus};
+pub use self::interface::host::{GroupsError, GroupsInput, GroupsOutput};
 pub use self::interface::procedures::{GroupHosts, GroupInfo, Procedure, ProcedureError, Report};
 pub use self::options::GroupsOptions;
 use self::procedures::Procedures;
 use self::protocol::link::Link;
+pub use self::protocol::packet::Packet;
 use self::protocol::packet::{Content, NoStore};
-pub use self::protocol::packet::{HostMessage, Packet};
 pub use self::protocol::roster::Roster;
 use self::replicas::budget::Usage;
+use self::replicas::event_budget::Borrowers;
 use self::replicas::mailbox::Mailbox;
 use self::replicas::permits::Permits;
 use self::replicas::slot::{SlotIndex, Slots};
@@ -71,7 +71,11 @@ use self::replicas::stores::{PendingStore, Ticket};
 use self::turns::prefetch::PREFETCHED_MAX;
 use self::turns::schedule::Schedule;
 use self::turns::serve::Scratch;
-pub use crate::types::ReplicaId;
+pub use crate::primitives::ReplicaId;
+
+// For the other crates of this project, and for tests.
+#[doc(hidden)]
+pub use self::{interface::host::GroupsStatus, protocol::packet::HostMessage};
 
 /// The replicas of one host, at most one of each group.
 ///
@@ -108,6 +112,7 @@ pub struct Groups<S: StateMachine> {
     campaigns: Campaigns,
     /// The usage of the shared budgets by all replicas. It may lack the latest changes of `last_admitted`.
     usage: Usage,
+    borrowers: Borrowers,
     /// The last report of the driver: see [`Groups::set_headroom`].
     headroom: Headroom,
     /// The replica that got the latest input which can take from the budgets, until `usage` includes that input.
@@ -175,6 +180,7 @@ impl<S: StateMachine> Groups<S> {
             by_host: HostIndex::default(),
             campaigns: Campaigns::new(options.link_timeout),
             usage: Usage::default(),
+            borrowers: Borrowers::default(),
             headroom: Headroom::UNLIMITED,
             last_admitted: None,
             taking: Permits::for_taking(options.snapshots_taken_max),
@@ -229,7 +235,7 @@ impl<S: StateMachine> Groups<S> {
         Some(replica)
     }
 
-    /// Returns a replica without queueing it for a drain, to take results such as [`Replica::take_panic`]. After an input or
+    /// Returns a replica without queueing it for a drain, to read it or to lend its state machine. After an input or
     /// a request, call [`Groups::replica_mut`] as well.
     #[inline(always)]
     pub fn replica_after_drain(&mut self, id: ReplicaId) -> Option<&mut Replica<S>> {
@@ -237,17 +243,8 @@ impl<S: StateMachine> Groups<S> {
         Some(&mut self.slots[slot_index].replica)
     }
 
-    /// Returns the next notification of a replica, unless the replica was deleted or replaced. At
-    /// each [`GroupsOutput::Drained`], call it until it returns `None`.
-    ///
-    /// It never returns [`Notification::RunTask`] or [`Notification::HashState`]: the host
-    /// schedules that work, as [`GroupsOutput::Task`] and [`GroupsOutput::Snapshot`].
-    pub fn poll_notification(&mut self, id: ReplicaId) -> Option<Notification<S>> {
-        self.replica_after_drain(id)?.poll_report()
-    }
-
     /// Returns the counters of this host.
-    #[must_use]
+    #[doc(hidden)]
     pub fn status(&self) -> GroupsStatus {
         GroupsStatus {
             replicas: self.slots.len(),
@@ -424,27 +421,16 @@ impl<S: StateMachine> Groups<S> {
 
         self.admit(slot_index);
         let at = self.now;
-        let slot = &mut self.slots[slot_index];
-        // The disk counts as full until both the log and a needed snapshot have space. `backoff` knows of the snapshot, so it
-        // decides which of the two inputs the replica gets. `StorageFull` does not say how many bytes the log needs.
-        let input = if matches!(input, Input::StorageFull) {
-            slot.backoff.log_needs(Some(0))
-        } else if matches!(input, Input::StorageAvailable) {
-            slot.backoff.log_needs(None)
-        } else {
-            input
-        };
-        slot.replica.handle(Event { at, input });
+        self.slots[slot_index].replica.handle(Event { at, input });
     }
 
-    /// Passes the result of a snapshot job to its replica. `backoff` delays it if it is a repeated failure.
+    /// Passes the result of a snapshot job to its replica.
     fn on_snapshot_done(&mut self, id: ReplicaId, done: SnapshotDone<S::Image>) {
         let Some(slot_index) = self.slot_for_input(id) else {
             return;
         };
         self.admit(slot_index);
-        let slot = &mut self.slots[slot_index];
-        slot.backoff.report(&mut slot.replica, self.now, done);
+        self.slots[slot_index].replica.complete(self.now, done);
     }
 
     /// Passes a message to its replica. No message creates one, so a deleted replica cannot return.
@@ -481,7 +467,8 @@ impl<S: StateMachine> Groups<S> {
         self.admit(slot_index);
 
         // The host limits campaigns, so it observes the messages of elections.
-        if let Body::PreVoteReply { granted } | Body::VoteReply { granted } = envelope.body {
+        if let Body::PreVoteReply { granted, .. } | Body::VoteReply { granted, .. } = envelope.body
+        {
             self.on_ballot(slot_index, &envelope, granted);
         } else if let Body::RequestPreVote { last } = envelope.body {
             self.on_rival(slot_index, envelope.from.member.node, last);
@@ -566,7 +553,8 @@ impl<S: StateMachine> Groups<S> {
         if to == from {
             self.loopback.push(message);
         } else {
-            self.outbox.push(GroupsOutput::Send(message.into()));
+            self.outbox
+                .push(GroupsOutput::Send(Packet::Host(message.into())));
         }
     }
 

@@ -2,12 +2,12 @@
 
 use crate::error::OptionsError;
 use crate::options::{Options, check_ranges, fit_heartbeat};
-use crate::types::Span;
+use crate::primitives::Span;
 
 /// Options of a host with many groups. Each replica also has its own [`Options`].
 ///
 /// Spans are in the unit of the driver's clock, and the defaults assume nanoseconds. Every number
-/// is at least 1, unless its default is 0.
+/// is at least 1, unless its field says otherwise.
 ///
 /// ```
 /// let mut options = raft_core::groups::GroupsOptions::default();
@@ -71,6 +71,11 @@ pub struct GroupsOptions {
     ///
     /// Default 65,536.
     pub requests_max: u32,
+    /// The memory that replicas share for [events](crate::guide::watching) beyond their own
+    /// `event_bytes_max`. Once it is used up, the replica with the largest part loses its oldest ones.
+    ///
+    /// Default 64 MiB; it may be 0.
+    pub shared_event_bytes: usize,
     /// Whether `Create` and `Reserve` need the answer of every known host that the group id is
     /// free. Turning this off accepts a risk: they go on without hosts that are silent, and a group
     /// that is only on such hosts gets a twin.
@@ -83,7 +88,7 @@ pub struct GroupsOptions {
     /// Default 0, which means never.
     pub balance_interval: Span,
     /// Lets the distance between the snapshots of each replica
-    /// [grow with its state](crate::replica::Replica::scale_snapshot_distance), within the space
+    /// [grow with its state](crate::replica::ReplicaOptions::snapshot_distance_factor), within the space
     /// that [`Groups::set_headroom`](super::Groups::set_headroom) reports.
     ///
     /// Default 0, which means a fixed distance.
@@ -114,6 +119,7 @@ impl Default for GroupsOptions {
             tail_bytes_max: 256 << 20,
             undurable_bytes_max: 64 << 20,
             requests_max: 65_536,
+            shared_event_bytes: 64 << 20,
             requires_all_answers: true,
             balance_interval: Span(0),
             snapshot_distance_factor: 0,

@@ -5,6 +5,7 @@
 //!
 //! `durable` may lie below the start of the log after a snapshot was installed, until the snapshot is durable.
 
+pub(crate) mod raft_log;
 mod run;
 mod sizes;
 mod slices;
@@ -21,7 +22,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::codec::outline;
 use crate::entry::Entry;
-use crate::types::{EntryId, Index, Term};
+use crate::primitives::{EntryId, Index, Term};
 
 use self::run::{Run, between, bytes_between, count};
 use self::sizes::LogSizes;

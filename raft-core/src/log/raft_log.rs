@@ -12,7 +12,7 @@ use crate::action::HaltReason;
 use crate::entry::Entry;
 use crate::log::Log;
 use crate::membership::configuration::{Configuration, Configurations};
-use crate::types::{EntryId, Index, Member, Term};
+use crate::primitives::{EntryId, Index, Member, Term};
 
 /// The `log[]` and the `commitIndex` of Figure 2. It dereferences to its entries.
 #[derive(Clone, Debug, Hash, Serialize, Deserialize)]

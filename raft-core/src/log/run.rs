@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::codec::outline;
 use crate::entry::Entry;
-use crate::types::Index;
+use crate::primitives::Index;
 
 /// One or more entries. The last ones of the shared memory may have been truncated.
 #[derive(Clone, Debug, Hash, Serialize, Deserialize)]

@@ -9,7 +9,7 @@ use core::hash::{Hash, Hasher};
 
 use serde::{Deserialize, Serialize};
 
-use crate::types::Index;
+use crate::primitives::Index;
 
 /// Largest number of milestones, which take 16 KiB.
 const MILESTONES_MAX: usize = 1_024;

@@ -4,7 +4,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use crate::entry::Entry;
-use crate::types::Index;
+use crate::primitives::Index;
 
 use super::Log;
 use super::run::{Run, count};

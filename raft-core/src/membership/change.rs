@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::membership::configuration::Configuration;
 use crate::membership::members::Members;
-use crate::types::{EntryId, Member, NodeId};
+use crate::primitives::{EntryId, Member, NodeId};
 
 /// A membership change. It is atomic.
 ///
@@ -38,6 +38,7 @@ pub struct MembershipChange {
     /// `None` applies the change to any configuration.
     pub expect: Option<EntryId>,
     /// The transition from the old configuration to the new one.
+    #[doc(hidden)]
     pub way: ChangeWay,
     /// The changes, in order.
     pub changes: Vec<MemberChange>,
@@ -407,8 +408,7 @@ impl Configuration {
     }
 
     /// Returns the number of voters that differ between two configurations that are not joint.
-    #[must_use]
-    pub fn voters_changed(&self, new: &Self) -> u64 {
+    pub(crate) fn voters_changed(&self, new: &Self) -> u64 {
         let removed = self.voters.difference(&new.voters).count();
         (removed + new.voters.difference(&self.voters).count()) as u64
     }

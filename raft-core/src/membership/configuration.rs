@@ -13,10 +13,10 @@ use core::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::collections::set_of;
 use crate::membership::members::Members;
+use crate::primitives::{EntryId, Index, Member, NodeId, StorageId};
 use crate::quorum::{self, Tally};
-use crate::types::collections::set_of;
-use crate::types::{EntryId, Index, Member, NodeId, StorageId};
 
 /// The members of a cluster and their roles.
 ///

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::types::{ClusterId, NodeId};
+use crate::primitives::{ClusterId, NodeId};
 
 /// The limits that a [`Formation`](crate::replica::Formation) puts on its node.
 #[derive(Clone, Copy, Debug, Hash, PartialEq, Eq, Serialize, Deserialize)]

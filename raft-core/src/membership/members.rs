@@ -11,7 +11,7 @@ use serde::de::{SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::membership::hashing::unordered;
-use crate::types::Member;
+use crate::primitives::Member;
 
 /// A set of members, in ascending order.
 ///
@@ -180,7 +180,7 @@ impl<'de> Visitor<'de> for Sequence {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::{NodeId, StorageId};
+    use crate::primitives::{NodeId, StorageId};
     use alloc::collections::BTreeSet;
     use alloc::format;
     use alloc::string::ToString;

@@ -4,7 +4,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use crate::membership::change::{ADDRESS_BYTES_MAX, MEMBERS_MAX};
-use crate::types::NodeId;
+use crate::primitives::NodeId;
 
 /// The nodes of a cluster with their addresses, and what they may do without an operator.
 ///

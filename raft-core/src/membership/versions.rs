@@ -96,7 +96,6 @@ impl Versions {
 
     /// Returns the contents of the entry that makes an agreement.
     #[doc(hidden)]
-    #[must_use]
     pub fn to_command(self) -> Bytes {
         let mut command = [AGREEMENT; 1 + Self::BYTES];
         command[1..].copy_from_slice(&self.to_bytes());

@@ -1,7 +1,7 @@
 //! Leader election: randomised timeouts (§5.2), the voting restriction of §5.4.1, pre-vote
 //! (dissertation §9.6), and leaders that have lost contact with their majority (dissertation §6.2).
 //!
-//! Read first: Figure 2, "RequestVote RPC". `parts/vote_wait.rs` adapts the timers to slow voters.
+//! Read first: Figure 2, "RequestVote RPC". `peers/vote_wait.rs` adapts the timers to slow voters.
 //!
 //! Invariant: one vote per term, durable before the reply is sent (S1). A candidate requests votes,
 //! and counts its own, only once its vote for itself is durable (S2).
@@ -15,10 +15,9 @@ use serde::{Deserialize, Serialize};
 use crate::action::{HaltReason, Refusal};
 use crate::membership::versions::Versions;
 use crate::message::{Body, Cause, DiskHealth, Envelope, Session};
-use crate::node::parts::by_member::ByMember;
-use crate::node::parts::reserved::FoundingMark;
+use crate::node::peers::ByMember;
+use crate::primitives::{EntryId, Identity, Index, Member, Span, Term, Time};
 use crate::quorum::Tally;
-use crate::types::{EntryId, Identity, Index, Member, Span, Term, Time};
 
 use super::follower::Follower;
 use super::hosting::campaigns::Candidacy;
@@ -43,22 +42,11 @@ pub(super) struct Campaign {
 }
 
 impl Campaign {
-    /// Returns whether a reply with this session belongs to this campaign. A founder replaces the
-    /// question in it by its answer.
-    pub(super) fn is_answered_in(&self, reply: Session) -> bool {
-        match FoundingMark::decode(reply) {
-            Some(_) => self.session == FoundingMark::Question.encode(reply),
-            None => self.session == reply,
-        }
-    }
-
     /// Takes the versions from the reply of a founder. A late reply counts, too.
-    fn note_founder(&mut self, reply: Session) {
-        let offered = match FoundingMark::decode(reply) {
-            Some(FoundingMark::Answer(versions)) => versions.raised_to(Versions::COMMON),
-            Some(FoundingMark::Question) => Versions::COMMON,
-            None => return,
-        };
+    fn note_founder(&mut self, offered: Option<Versions>) {
+        let offered = offered
+            .unwrap_or(Versions::COMMON)
+            .raised_to(Versions::COMMON);
         self.founders = self.founders.map(|founders| founders.shared_with(offered));
     }
 }
@@ -193,7 +181,7 @@ impl Node {
             Role::Follower(_) | Role::Candidate(_) | Role::Leader(_) => own,
         });
         if founders.is_some() {
-            session = FoundingMark::Question.encode(session);
+            session = session.asking_for_versions();
         }
         Campaign {
             deadline,
@@ -356,12 +344,8 @@ impl Node {
             && !self.keeps_leader(Cause::Timeout);
         // A pre-vote changes no term, vote or timer (S13). A request of an earlier term is refused
         // instead of ignored, so that its sender learns the current term (S15).
-        let session = self.ballot_session(envelope);
-        self.send(
-            envelope.from.member,
-            session,
-            Body::PreVoteReply { granted },
-        );
+        let versions = self.versions_for_ballot(envelope);
+        self.reply(envelope, Body::PreVoteReply { granted, versions });
         if !granted {
             // A removed node that has missed its removal would otherwise campaign forever.
             self.notify_non_member(envelope, last);
@@ -392,10 +376,11 @@ impl Node {
             self.note_leader_lost(self.reason_for(LeaderLoss::VoteRequest(candidate, cause)));
             self.become_follower(envelope.term, None);
         }
-        let session = self.ballot_session(envelope);
+        let versions = self.versions_for_ballot(envelope);
+        let ballot = |granted| Body::VoteReply { granted, versions };
         if !self.decide_vote(envelope, last, cause) {
             // A refusal promises nothing, so it need not wait for the disk.
-            self.send(candidate, session, Body::VoteReply { granted: false });
+            self.reply(envelope, ballot(false));
             return;
         }
         if self.hard_state.voted_for.is_none() {
@@ -411,7 +396,7 @@ impl Node {
             follower.deadline = deadline;
         }
         // The vote must be durable first, or we could vote again in this term after a crash (S1).
-        self.send_when_durable(candidate, session, Body::VoteReply { granted: true });
+        self.send_when_durable(candidate, envelope.session, ballot(true));
     }
 
     /// Decides whether the sender of a request, whose log ends with `last`, gets this node's vote.
@@ -454,7 +439,12 @@ impl Node {
 
     /// Counts a ballot. One that belongs to an earlier campaign is only measured (S17).
     #[cold]
-    pub(super) fn on_ballot(&mut self, envelope: &Envelope, granted: bool) {
+    pub(super) fn on_ballot(
+        &mut self,
+        envelope: &Envelope,
+        granted: bool,
+        versions: Option<Versions>,
+    ) {
         let voter = envelope.from.member;
         // Ignore nodes without a vote, so that forged ballots take no memory.
         if !self.log.configuration().is_voter(voter) {
@@ -469,8 +459,10 @@ impl Node {
         let Some(campaign) = self.role.campaign_mut() else {
             return;
         };
-        campaign.note_founder(envelope.session);
-        if fits_role && campaign.is_answered_in(envelope.session) {
+        if envelope.session.asks_for_versions() {
+            campaign.note_founder(versions);
+        }
+        if fits_role && campaign.session == envelope.session {
             // The first reply of each voter counts (S9).
             campaign.ballots.get_or_insert(voter, granted);
             self.count_ballots();

@@ -11,13 +11,13 @@ use alloc::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::action::{Action, Alert, HaltReason, Refusal};
+use crate::collections::lazy_box::{Initial, LazyBox};
 use crate::entry::{Entry, check_run};
 use crate::log::Log;
 use crate::message::{AppendOutcome, Body, Envelope, Session};
-use crate::node::parts::lazy_box::{Initial, LazyBox};
-use crate::node::parts::pending_writes::Persistence;
-use crate::node::parts::spare_envelopes::SpareEnvelopes;
-use crate::types::{EntryId, Index, Member, Round, Time};
+use crate::node::messages::spare_envelopes::SpareEnvelopes;
+use crate::node::storage::pending_writes::Persistence;
+use crate::primitives::{EntryId, Index, Member, Round, Time};
 
 use super::health::fitness::FitnessReports;
 use super::health::own_health::SkippedElections;
@@ -212,7 +212,7 @@ impl Node {
             return false;
         }
         if let Some(cold) = self.cold.existing_mut() {
-            cold.vacancy.release();
+            cold.leader_wait.release();
         }
         self.skipped_elections = SkippedElections::default();
         if let Some(follower) = self.role.as_follower_mut() {

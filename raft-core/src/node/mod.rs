@@ -28,7 +28,8 @@
 //! | `hosting/` | the calls of replicas; idle groups, and other support for hosts |
 //! | `reports/` | status, fencing tokens, and the reasons for changes of leader |
 //! | `state/` | the three files above; restoring, saving and checking a node |
-//! | `parts/` | data structures that do not know `Node` |
+//! | `peers/` | what a leader knows of each peer: progress, appends in flight, lease promises |
+//! | `messages/` | limits on the numbers in messages, and their memory |
 //!
 //! A *session* is the token by which a node tells the replies of a present exchange from late ones
 //! ([`Session`](crate::Session)). A *blank* store is empty, and belongs to no cluster yet.
@@ -45,7 +46,8 @@ mod follower;
 mod health;
 mod hosting;
 mod membership;
-pub(crate) mod parts;
+pub(crate) mod messages;
+pub(crate) mod peers;
 mod replication;
 mod reports;
 mod requests;
@@ -61,21 +63,18 @@ use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
 
+use self::peers::{ByMember, LeaderView, Progress, Promise};
+use self::requests::freshness::Freshness;
+use self::requests::proposal_queue::ProposalQueue;
+use self::storage::pending_writes::Persistence;
 use crate::action::{Action, HaltReason, RoleKind, TransferRefusal};
+use crate::collections::lazy_box::LazyBox;
+use crate::collections::pending_ids::PendingIds;
 use crate::error::RestoreError;
 use crate::log::Log;
-use crate::node::parts::by_member::ByMember;
-use crate::node::parts::freshness::Freshness;
-use crate::node::parts::lazy_box::LazyBox;
-use crate::node::parts::leader_view::LeaderView;
-use crate::node::parts::lease_promise::Promise;
-use crate::node::parts::pending_writes::Persistence;
-use crate::node::parts::progress::Progress;
-use crate::node::parts::proposal_queue::ProposalQueue;
-use crate::node::parts::raft_log::RaftLog;
+use crate::log::raft_log::RaftLog;
 use crate::options::Options;
-use crate::types::pending_ids::PendingIds;
-use crate::types::{Boot, Identity, Index, Member, Span, Time};
+use crate::primitives::{Boot, Identity, Index, Member, Span, Time};
 
 use self::election::Campaign;
 pub(crate) use self::follower::Acknowledgement;

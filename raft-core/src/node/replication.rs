@@ -11,15 +11,13 @@ use alloc::sync::Arc;
 
 use crate::action::{Action, Refusal};
 use crate::entry::{Entry, Payload, check_run};
+use crate::log::raft_log::RaftLog;
 use crate::message::{AppendOutcome, Body, DiskHealth, Envelope};
-use crate::node::parts::append_limit::append_bytes_max;
-use crate::node::parts::by_member::ByMember;
-use crate::node::parts::leader_view::HeartbeatCommits;
-use crate::node::parts::progress::{Progress, ProgressState};
-use crate::node::parts::raft_log::RaftLog;
-use crate::node::parts::vote_wait::Stretch;
+use crate::node::peers::{
+    ByMember, HeartbeatCommits, Progress, ProgressState, Stretch, append_bytes_max,
+};
+use crate::primitives::{EntryId, Index, Member, Round, Span};
 use crate::quorum;
-use crate::types::{EntryId, Index, Member, Round, Span};
 
 use super::health::handover::watch_disk;
 use super::hosting::heartbeats::PacedRound;

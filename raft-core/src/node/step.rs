@@ -11,12 +11,11 @@ use alloc::vec::Vec;
 use crate::action::{Action, Alert, HaltReason, Outcome, Refusal, Rejection};
 use crate::event::{Event, Input};
 use crate::message::{Body, Control, Envelope, Session};
-use crate::node::health::readiness::{answer_readiness, on_carrier};
-use crate::node::parts::number_limits::check_numbers;
-use crate::node::parts::reserved::{DiskReport, Forwarded};
-use crate::node::parts::spare_envelopes;
-use crate::node::requests::forwarding::forwarder;
-use crate::types::{Identity, Member};
+use crate::node::health::readiness::{answer_readiness, on_extension};
+use crate::node::messages::number_limits::check_numbers;
+use crate::node::messages::spare_envelopes;
+use crate::node::requests::forwarding::{forwarder, on_receipt};
+use crate::primitives::{Identity, Member};
 
 use super::Node;
 use super::reports::leader_change::LeaderLoss;
@@ -302,10 +301,6 @@ impl Node {
             self.note_leader_lost(self.reason_for(LeaderLoss::LaterTerm(envelope.from.member)));
             self.become_follower(envelope.term, None);
         }
-        if let Some(report) = DiskReport::decode(envelope) {
-            self.on_disk_report(envelope.from.member, report);
-            return;
-        }
         let is_heard = if envelope.body.is_from_leader() {
             self.admit_leader_message(envelope)
         } else {
@@ -344,8 +339,8 @@ impl Node {
         match envelope.body {
             Body::RequestPreVote { last } => self.on_request_pre_vote(envelope, last),
             Body::RequestVote { last, cause } => self.on_request_vote(envelope, last, cause),
-            Body::PreVoteReply { granted } | Body::VoteReply { granted } => {
-                self.on_ballot(envelope, granted);
+            Body::PreVoteReply { granted, versions } | Body::VoteReply { granted, versions } => {
+                self.on_ballot(envelope, granted, versions);
             }
             Body::AppendEntries {
                 previous,
@@ -374,17 +369,20 @@ impl Node {
             // The term in the envelope was its only content.
             Body::StaleTerm => {}
             Body::ForwardProposals { ref commands } => {
-                self.on_forward_proposals(envelope, Forwarded::decode(commands))
+                self.on_forward_proposals(envelope, commands)
             }
             Body::ForwardProposalsReply { ref outcomes } => {
                 self.on_forward_proposals_reply(envelope, outcomes);
             }
+            Body::ProposalsReceipt => on_receipt(self, envelope),
             Body::ForwardRead { consistency } => self.on_forward_read(envelope, consistency),
             Body::ForwardReadReply { index } => self.on_forward_read_reply(envelope, index),
             Body::ForwardControl { ref control } => self.on_forward_control(envelope, control),
             Body::ForwardControlReply { outcome } => {
-                self.on_forward_control_reply(envelope, outcome);
+                self.on_forward_control_reply(envelope, Some(outcome));
             }
+            Body::ControlUnderWay => self.on_forward_control_reply(envelope, None),
+            Body::DiskReport { disk } => self.on_disk_report(from, disk),
             Body::TimeoutNow { last, round } => self.on_timeout_now(envelope, last, round),
             Body::AskMembership { last } => {
                 self.notify_non_member(envelope, last);
@@ -400,10 +398,13 @@ impl Node {
                 self.reply(envelope, Body::KnownVersions { versions });
             }
             Body::KnownVersions { versions } => self.on_known_versions(envelope, versions),
-            Body::SnapshotChunk { .. } => on_carrier(self, envelope),
-            // Replicas handle these messages, and the chunks that are no carriers.
+            Body::SnapshotChunk { .. } => on_extension(self, envelope),
+            // Replicas handle these messages, and the chunks that are no extension messages.
             Body::FetchSnapshot { .. }
             | Body::NoSnapshot
+            | Body::SnapshotProgress { .. }
+            | Body::AskInitialState { .. }
+            | Body::InitialState { .. }
             | Body::CompareStates { .. }
             | Body::StateHash { .. }
             | Body::StateWrong { .. }

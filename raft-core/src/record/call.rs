@@ -13,16 +13,18 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::action::Refusal;
-use crate::codec::{DecodeError, encode_number, encode_value, outline, take_value};
+use crate::codec::{DecodeError, encode_number, encode_value, from_wire_form, outline, take_value};
 use crate::event::{Event, Input};
 use crate::membership::versions::Versions;
 use crate::message::{Body, Envelope, Session};
-use crate::types::{
+use crate::primitives::{
     Boot, EntryId, Identity, Index, Member, PersistId, RequestId, StorageId, Term, Time,
 };
 
 use super::commands::{COMMANDS, mark_proposal, take_commands};
-use super::form::{Near, Read, Written, put_body, put_fields, take_body};
+use super::form::{
+    Near, Read, Written, put_body, put_fields, recorded_session, take_body, take_fields,
+};
 
 /// A call that changed a node. Commands that were recorded without their content are stand-ins of the same size.
 #[derive(Clone, Debug)]
@@ -228,7 +230,7 @@ impl Context {
     }
 
     pub(super) fn put_say(&mut self, to: Member, session: Session, body: &Body, out: &mut Vec<u8>) {
-        encode_value(&(SAY, to, session), out);
+        encode_value(&(SAY, to, recorded_session(session, body)), out);
         put_body(body, &mut self.index, out);
     }
 
@@ -242,7 +244,8 @@ impl Context {
     /// Appends a message without its content.
     fn put_envelope(&mut self, envelope: &Envelope, out: &mut Vec<u8>) {
         let ends = (envelope.from, envelope.boot, envelope.to);
-        let exchange = (envelope.term, envelope.session);
+        let session = recorded_session(envelope.session, &envelope.body);
+        let exchange = (envelope.term, session);
         let place = self.peers.iter().position(|peer| peer.ends == ends);
         let number = 2 * place.unwrap_or(self.peers.len()) as u64;
         if let Some(place) = place
@@ -331,12 +334,14 @@ impl Context {
             }
             ADMIT => {
                 let mut envelope = self.take_envelope(rest)?;
-                envelope.body = take_value(rest)?;
+                envelope.body = take_fields(rest)?;
+                from_wire_form(&mut envelope.session, &mut envelope.body);
                 Call::Admit(envelope)
             }
             SAY => {
-                let (to, session) = take_value(rest)?;
-                let body = take_body(&mut self.index, rest)?;
+                let (to, mut session) = take_value(rest)?;
+                let mut body = take_body(&mut self.index, rest)?;
+                from_wire_form(&mut session, &mut body);
                 Call::Say { to, session, body }
             }
             OTHER => self.take_other(rest)?,
@@ -356,6 +361,7 @@ impl Context {
             RECEIVE => {
                 let mut envelope = self.take_envelope(rest)?;
                 envelope.body = take_body(&mut self.index, rest)?;
+                from_wire_form(&mut envelope.session, &mut envelope.body);
                 Input::Receive(envelope)
             }
             INPUT => take_value::<Read>(rest)?.0,

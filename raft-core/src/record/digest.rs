@@ -8,9 +8,9 @@ use crate::action::{Action, Outcome, Persist, Rejection};
 use crate::entry::Entry;
 use crate::message::Body;
 use crate::node::Node;
-use crate::types::EntryId;
+use crate::primitives::EntryId;
 
-use super::form::without_state_hash;
+use super::form::{recorded_body, recorded_session};
 
 /// A multiplicative hash that skips the content of byte strings. It is not meant for hostile input.
 #[derive(Default)]
@@ -85,7 +85,8 @@ pub(super) fn of_actions(actions: &[Action]) -> u32 {
 fn add_action(action: &Action, digest: &mut Digest) {
     core::mem::discriminant(action).hash(digest);
     if let Action::Send(envelope) = action {
-        (envelope.to, envelope.term, envelope.session).hash(digest);
+        let session = recorded_session(envelope.session, &envelope.body);
+        (envelope.to, envelope.term, session).hash(digest);
         if let Body::AppendEntries {
             previous,
             commit,
@@ -93,10 +94,15 @@ fn add_action(action: &Action, digest: &mut Digest) {
         } = &envelope.body
         {
             (previous, commit, ends(entries)).hash(digest);
-        } else if let Some(body) = without_state_hash(&envelope.body) {
-            body.hash(digest);
-        } else {
+        } else if let Body::AppendReply(_) = envelope.body {
             envelope.body.hash(digest);
+        } else {
+            add_body(
+                recorded_body(&envelope.body)
+                    .as_ref()
+                    .unwrap_or(&envelope.body),
+                digest,
+            );
         }
     } else if let Action::Persist(persist) = action {
         let Persist {
@@ -121,6 +127,21 @@ fn add_action(action: &Action, digest: &mut Digest) {
         request.hash(digest);
     } else {
         action.hash(digest);
+    }
+}
+
+/// Adds a body in its wire form, without the fields that this form has in its session.
+fn add_body(body: &Body, digest: &mut Digest) {
+    let variant = core::mem::discriminant(body);
+    if let Body::PreVoteReply { granted, .. } | Body::VoteReply { granted, .. } = body {
+        (variant, granted).hash(digest);
+    } else if let Body::ClientAddress {
+        address, is_reply, ..
+    } = body
+    {
+        (variant, address, is_reply).hash(digest);
+    } else {
+        body.hash(digest);
     }
 }
 

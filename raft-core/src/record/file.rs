@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::codec::{DecodeError, decode_large, take_value, value_bytes};
 use crate::node::Node;
-use crate::types::{Identity, Time};
+use crate::primitives::{Identity, Time};
 
 use super::call::{Call, Context};
 use super::replay::Replay;

@@ -9,19 +9,21 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, Serializer};
 
-use crate::codec::{DecodeError, encode_number, encode_value, outline, take_value};
+use crate::codec::extension::EXTENSION_BYTES_MAX;
+use crate::codec::{
+    DecodeError, WrittenBody, encode_number, encode_value, outline, take_value, to_wire_form,
+};
 use crate::entry::Entry;
 use crate::event::{Consistency, Input, LinkState, LogReadOutcome};
 use crate::membership::change::MembershipChange;
 use crate::membership::guards::Guards;
 use crate::membership::versions::Versions;
-use crate::message::CARRIER_BYTES_MAX;
-use crate::message::{AppendOutcome, Body, Envelope, ForwardOutcome};
-use crate::snapshot::SnapshotMeta;
-use crate::types::{
+use crate::message::{AppendOutcome, Body, Envelope, ForwardOutcome, Session, StateFingerprint};
+use crate::primitives::{
     Boot, ClusterId, EntryId, Index, Member, NodeId, PersistId, ReadTicket, RequestId,
     SnapshotTicket, StorageId, Term, Time,
 };
+use crate::snapshot::SnapshotMeta;
 
 /// A number that is written as the difference from the one before. Differences of either sign are short.
 #[derive(Clone, Copy, Debug, Default)]
@@ -71,9 +73,9 @@ pub(super) fn put_body(body: &Body, near: &mut Near, out: &mut Vec<u8>) {
         put_fields(body, out);
         if let Body::ForwardProposals { commands } = body {
             outline::put_commands(commands, out);
-        } else if let Some(bytes) = body.carried() {
+        } else if let Some(bytes) = body.extension_bytes() {
             // The node reads these bytes. It drops all that are too long in the same way.
-            encode_value(&&bytes[..bytes.len().min(CARRIER_BYTES_MAX + 1)], out);
+            encode_value(&&bytes[..bytes.len().min(EXTENSION_BYTES_MAX + 1)], out);
         } else if let Body::SnapshotChunk { bytes, .. } = body {
             encode_value(&outline::Command(bytes.clone()), out);
         }
@@ -82,12 +84,33 @@ pub(super) fn put_body(body: &Body, near: &mut Near, out: &mut Vec<u8>) {
 
 /// Appends a message without its commands or data.
 pub(super) fn put_fields(body: &Body, out: &mut Vec<u8>) {
-    encode_value(without_state_hash(body).as_ref().unwrap_or(body), out);
+    let recorded = recorded_body(body);
+    encode_value(&WrittenBody(recorded.as_ref().unwrap_or(body)), out);
+}
+
+/// Takes what [`put_fields`] has appended.
+pub(super) fn take_fields(rest: &mut &[u8]) -> Result<Body, DecodeError> {
+    #[derive(Deserialize)]
+    struct ReadBody(#[serde(with = "Body")] Body);
+    take_value(rest).map(|ReadBody(body)| body)
+}
+
+/// Returns the session that a recording has for a message: that of its wire form.
+#[inline(always)]
+pub(super) fn recorded_session(session: Session, body: &Body) -> Session {
+    to_wire_form(session, body).map_or(session, |(session, _)| session)
+}
+
+/// Returns the body that a recording has for a message, unless that is its own.
+pub(super) fn recorded_body(body: &Body) -> Option<Body> {
+    let redacted = without_state_hash(body);
+    let wire = to_wire_form(Session::default(), redacted.as_ref().unwrap_or(body));
+    wire.map(|(_, body)| body).or(redacted)
 }
 
 /// Returns a message without its hash of a state, if it has one. The hash reveals a short value to
 /// anybody who knows the rest of the state, and the node only passes it on.
-pub(super) const fn without_state_hash(body: &Body) -> Option<Body> {
+fn without_state_hash(body: &Body) -> Option<Body> {
     if let Body::StateHash {
         index, encoding, ..
     } = *body
@@ -98,15 +121,14 @@ pub(super) const fn without_state_hash(body: &Body) -> Option<Body> {
             hash: 0,
         });
     }
-    // The hash of an initial state is the offset in a request for a snapshot that no node has.
-    if let Body::FetchSnapshot { id, at_least, .. } = *body
-        && at_least.0 == u64::MAX
-    {
-        return Some(Body::FetchSnapshot {
-            id,
-            at_least,
-            offset: 0,
-        });
+    let redacted = |state| StateFingerprint { hash: 0, ..state };
+    if let Body::AskInitialState { state } = *body {
+        let state = redacted(state);
+        return Some(Body::AskInitialState { state });
+    }
+    if let Body::InitialState { state } = *body {
+        let state = state.map(redacted);
+        return Some(Body::InitialState { state });
     }
     None
 }
@@ -116,7 +138,7 @@ fn put_outcomes(outcomes: &[ForwardOutcome], out: &mut Vec<u8>) {
     let none = Body::ForwardProposalsReply {
         outcomes: Vec::new(),
     };
-    encode_value(&(OTHER, none), out);
+    encode_value(&(OTHER, WrittenBody(&none)), out);
     // The message ends with the number of outcomes.
     out.pop();
     encode_number(outcomes.len() as u64, out);
@@ -130,7 +152,7 @@ fn put_outcomes(outcomes: &[ForwardOutcome], out: &mut Vec<u8>) {
     }
 }
 
-/// Takes the content of a message from the beginning of `rest`.
+/// Takes the content of a message, in its wire form, from the beginning of `rest`.
 pub(super) fn take_body(near: &mut Near, rest: &mut &[u8]) -> Result<Body, DecodeError> {
     let kind: u8 = take_value(rest)?;
     if kind == APPEND {
@@ -148,12 +170,12 @@ pub(super) fn take_body(near: &mut Near, rest: &mut &[u8]) -> Result<Body, Decod
         let index = Index(near.take(rest)?);
         return Ok(Body::AppendReply(AppendOutcome::Matched(index)));
     }
-    let mut body: Body = take_value(rest)?;
-    let is_carrier = body.carried().is_some();
+    let mut body = take_fields(rest)?;
+    let is_extension = body.extension_bytes().is_some();
     if let Body::ForwardProposals { commands } = &mut body {
         *commands = outline::take_commands(rest)?;
     } else if let Body::SnapshotChunk { bytes, .. } = &mut body {
-        *bytes = if is_carrier {
+        *bytes = if is_extension {
             take_value::<Vec<u8>>(rest)?.into()
         } else {
             take_value::<outline::Command>(rest)?.0
@@ -331,7 +353,7 @@ mod tests {
             };
             let mut out = Vec::new();
             put_body(&body, &mut Near::default(), &mut out);
-            assert_eq!(out, value_bytes(&(OTHER, &body)));
+            assert_eq!(out, value_bytes(&(OTHER, WrittenBody(&body))));
             assert_eq!(take_body(&mut Near::default(), &mut &out[..]), Ok(body));
         }
     }

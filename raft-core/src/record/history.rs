@@ -15,7 +15,7 @@ use alloc::vec::Vec;
 use core::fmt;
 
 use super::RecordingError;
-use crate::types::{NodeId, Span, Time};
+use crate::primitives::{NodeId, Span, Time};
 
 const MAGIC: &str = "raft-history ";
 const FORMAT: &str = "1";

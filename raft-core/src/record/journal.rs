@@ -10,8 +10,8 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use super::history::{Kind, Note};
-use crate::types::collections::VecMap;
-use crate::types::{ClusterId, EntryId, Index, NodeId, Span, Time};
+use crate::collections::VecMap;
+use crate::primitives::{ClusterId, EntryId, Index, NodeId, Span, Time};
 use crate::{DiskHealth, HandOverReason, LeaderChange, LeaderChangeReason, Status, TransferCause};
 
 /// The time for which the repetitions of a new event are only counted. It doubles with each note about them.
@@ -528,7 +528,7 @@ fn describe_members(status: &Status<'_>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::Term;
+    use crate::primitives::Term;
 
     /// A leader gave way because its state machine hung or its messages were lost. No recording of that was saved.
     #[test]

@@ -34,8 +34,9 @@
 //!
 //! # The history
 //!
-//! A recording reaches back minutes or hours. For longer times, a [`Journal`] finds the notable events of a node, which a
-//! driver appends to a file that [`History`] reads. An [`Archive`] holds such files and recordings of several nodes.
+//! A recording reaches back minutes or hours. For longer times, `raft-threaded` appends the notable
+//! events of a node to a file that [`History`] reads. An [`Archive`] holds such files and
+//! recordings of several nodes.
 //!
 //! Invariant: no call is missed. [`RecordedNode`] lends its node only for reading, so every change passes through it.
 
@@ -58,13 +59,15 @@ use core::ops::Deref;
 use bytes::Bytes;
 
 pub use self::archive::Archive;
-pub use self::call::Call;
 use self::call::{Context, Other};
 pub use self::file::{Occasion, Recording, RecordingError};
-pub use self::history::{Calendar, History, Kind, Note};
-pub use self::journal::Journal;
+pub use self::history::{History, Kind, Note};
 pub use self::replay::{Replay, Step};
+
+// For the other crates of this project, and for tests.
 use self::ring::Ring;
+#[doc(hidden)]
+pub use self::{call::Call, history::Calendar, journal::Journal};
 
 use crate::action::{Action, Refusal};
 use crate::codec::outline;
@@ -72,7 +75,7 @@ use crate::event::Event;
 use crate::membership::versions::Versions;
 use crate::message::{Body, Envelope, Session};
 use crate::node::{Acknowledgement, Node, Notice};
-use crate::types::{EntryId, Member, RequestId, Time};
+use crate::primitives::{EntryId, Member, RequestId, Time};
 
 /// A node whose calls can be recorded. It dereferences to [`Node`] for reading.
 #[derive(Clone, Debug)]

@@ -24,6 +24,7 @@ pub struct Replay<'a> {
 #[derive(Clone, Debug)]
 pub struct Step {
     /// The call.
+    #[doc(hidden)]
     pub call: Call,
     /// The actions that it returned. Only drains return some.
     pub actions: Vec<Action>,

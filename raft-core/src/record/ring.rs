@@ -11,7 +11,7 @@ use bytes::Bytes;
 use crate::action::Action;
 use crate::codec::encode_value;
 use crate::node::Node;
-use crate::types::Time;
+use crate::primitives::Time;
 
 use super::call::{Context, put_digest};
 use super::commands::put_commands;

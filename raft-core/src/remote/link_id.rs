@@ -1,6 +1,6 @@
 //! The number by which a client or port and its driver name a connection.
 
-use crate::types::collections::Id;
+use crate::collections::Id;
 
 /// A connection of one client or port, which never uses the number again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

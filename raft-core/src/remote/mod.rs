@@ -70,13 +70,13 @@ mod backup;
 mod client;
 mod cluster_client;
 mod format;
-mod fuzz;
 mod link_id;
 mod port;
 mod retry;
 mod subscriber;
 mod timers;
 
+#[doc(hidden)]
 pub use self::backup::Backup;
 pub use self::client::Client;
 pub use self::client::error::TaskError;
@@ -95,11 +95,13 @@ pub use self::subscriber::Subscriber;
 #[doc(hidden)]
 pub mod internal {
     pub use super::client::job::{JOB_GROUP, JobFollower, JobState, JobStep};
+    #[cfg(any(test, feature = "test-hooks"))]
+    pub use super::format::check::check_client_frames;
+    pub(crate) use super::format::frame::put_frame;
     pub use super::format::frame::{
-        FRAME_HEADER_BYTES, FrameError, ROOM_BYTES_MAX, first_length, take_frame,
+        FRAME_HEADER_BYTES, FrameError, ROOM_BYTES_MAX, first_length, frame, take_frame,
     };
     pub use super::format::wrong_protocol::{is_http, is_tls, refuse_http};
-    pub use super::fuzz::check_bytes;
     pub use super::port::budget::{Budget, Excess, Use};
     pub use super::retry::{Attempts, Next};
 }

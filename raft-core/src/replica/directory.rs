@@ -8,10 +8,10 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use crate::action::Refusal;
+use crate::collections::VecMap;
 use crate::membership::change::ADDRESS_BYTES_MAX;
 use crate::message::{Body, Envelope, Session};
-use crate::types::collections::VecMap;
-use crate::types::{Boot, Member, Time};
+use crate::primitives::{Boot, Member, Time};
 
 use super::{Replica, StateMachine};
 
@@ -30,18 +30,9 @@ pub(super) struct Directory {
     has_changed: bool,
 }
 
-/// Returns the session of the questions of a boot.
-fn session(boot: Boot) -> Session {
-    Session {
-        counter: boot.0,
-        ..Session::default()
-    }
-}
-
 impl<S: StateMachine> Replica<S> {
-    /// Tells the other members the address at which this node serves clients, and learns theirs. The address can have any
-    /// form, and the [length](crate::ADDRESS_BYTES_MAX) of an address for peers.
-    pub fn advertise(&mut self, at: Time, address: String) {
+    /// Tells the other members the address at which this node serves clients, and learns theirs.
+    pub(crate) fn advertise(&mut self, at: Time, address: String) {
         let directory = Directory {
             own: address,
             known: VecMap::new(),
@@ -53,9 +44,15 @@ impl<S: StateMachine> Replica<S> {
         self.directory = Some(directory.into());
     }
 
-    /// Returns the members with their [advertised](Replica::advertise) addresses, as far as they are known, if anything has
-    /// changed since the last call.
-    pub fn take_directory(&mut self) -> Option<Vec<(Member, Option<String>)>> {
+    #[inline]
+    pub(super) fn has_directory_changed(&self) -> bool {
+        self.directory
+            .as_ref()
+            .is_some_and(|directory| directory.has_changed)
+    }
+
+    /// Returns the members with their addresses, as far as they are known, if anything has changed.
+    pub(crate) fn take_directory(&mut self) -> Option<Vec<(Member, Option<String>)>> {
         let directory = self
             .directory
             .as_mut()
@@ -106,19 +103,27 @@ impl<S: StateMachine> Replica<S> {
         };
         let status = self.node.status();
         let mut unknown = status.configuration.members();
-        let session = session(status.boot);
+        let asker = status.boot;
         directory.is_member = unknown.remove(&self.node.identity().member);
         unknown.retain(|member| directory.is_member && !directory.told.contains(member));
         directory.ask_at = (!unknown.is_empty()).then(|| self.now + self.options.election_timeout);
         for member in unknown {
-            let address = directory.own.clone();
-            let is_reply = false;
-            self.node
-                .say(member, session, Body::ClientAddress { address, is_reply });
+            let question = Body::ClientAddress {
+                address: directory.own.clone(),
+                is_reply: false,
+                asker,
+            };
+            self.node.say(member, Session::default(), question);
         }
     }
 
-    pub(super) fn receive_address(&mut self, envelope: &Envelope, address: &str, is_reply: bool) {
+    pub(super) fn receive_address(
+        &mut self,
+        envelope: &Envelope,
+        address: &str,
+        is_reply: bool,
+        asker: Boot,
+    ) {
         let from = envelope.from.member;
         if address.len() > ADDRESS_BYTES_MAX {
             return self.node.refuse(from, Refusal::Malformed);
@@ -128,15 +133,17 @@ impl<S: StateMachine> Replica<S> {
                 .directory
                 .as_ref()
                 .map(|directory| directory.own.clone());
-            let address = address.unwrap_or_default();
-            let is_reply = true;
-            let reply = Body::ClientAddress { address, is_reply };
+            let reply = Body::ClientAddress {
+                address: address.unwrap_or_default(),
+                is_reply: true,
+                asker,
+            };
             self.node.say(from, envelope.session, reply);
         }
         if let Some(directory) = &mut self.directory
             && self.node.status().configuration.contains(from)
         {
-            if is_reply && envelope.session == session(self.node.status().boot) {
+            if is_reply && asker == self.node.status().boot {
                 directory.told.insert(from);
             }
             let (boot, known) = directory.known.get_or_default(from);

@@ -17,7 +17,7 @@ use crate::entry::Entry;
 use crate::event::Input;
 use crate::message::Envelope;
 use crate::node::unanswered_after;
-use crate::types::{ClusterId, RequestId, Time};
+use crate::primitives::{ClusterId, RequestId, Time};
 
 /// The receiver of the frequent actions for the driver.
 pub(crate) trait PassOn<S: StateMachine> {
@@ -41,6 +41,13 @@ impl<S: StateMachine> PassOn<S> for InOrder {
 impl<S: StateMachine> Replica<S> {
     /// Applies committed entries, then appends all pending work for the driver to `outputs`.
     pub fn drain(&mut self, outputs: &mut Vec<Output<S>>) {
+        self.drain_without_calls(outputs);
+        if self.has_calls() {
+            outputs.extend(self.take_task().map(Output::Call));
+        }
+    }
+
+    pub(super) fn drain_without_calls(&mut self, outputs: &mut Vec<Output<S>>) {
         let mut actions = core::mem::take(&mut self.actions);
         self.expect_rare_work();
         // A host has its own turns, and paces the agreements of all its groups.
@@ -71,7 +78,7 @@ impl<S: StateMachine> Replica<S> {
     ) {
         let first = outputs.len();
         if self.may_have_rare_work {
-            self.arena.end_batch();
+            self.requests.arena.end_batch();
             self.may_have_rare_work = !self.is_at_rest();
         }
         if self.may_have_rare_work {
@@ -98,8 +105,12 @@ impl<S: StateMachine> Replica<S> {
         }
         if self.may_have_rare_work || !self.defers {
             self.withhold_if_failed(outputs, first);
+            if self.has_reports() {
+                self.push_reports(outputs, first);
+                self.expect_rare_work();
+            }
         }
-        if !self.pending_ids.is_empty() {
+        if !self.requests.pending_ids.is_empty() {
             self.release_ids(&outputs[first..]);
         }
         if self.options.check_invariants {
@@ -153,6 +164,7 @@ impl<S: StateMachine> Replica<S> {
             sooner(comparison.next_reminder(self.node.identity().member));
         }
         sooner(self.snapshots.retry);
+        sooner(self.backoff_deadline());
         sooner(self.snapshots.restore_retry_at());
         sooner(self.held.next_deadline());
         sooner(
@@ -163,15 +175,22 @@ impl<S: StateMachine> Replica<S> {
         next
     }
 
+    fn backoff_deadline(&self) -> Option<Time> {
+        self.backoff.as_ref()?.next_deadline()
+    }
+
     /// Returns whether there is no rare work, and none becomes due with time.
     fn is_at_rest(&self) -> bool {
-        let has_requests =
-            !self.refused.is_empty() || !self.held.is_empty() || !self.agreed.requests.is_empty();
+        let has_requests = !self.requests.refused.is_empty()
+            || !self.held.is_empty()
+            || !self.agreed.requests.is_empty();
         // Even an append changes the cluster for which a blank store speaks.
         let is_blank = self.node.identity().cluster == ClusterId::NONE;
         !self.has_failed()
             && !has_requests
-            && self.barriers.is_none()
+            && !self.has_reports()
+            && self.backoff_deadline().is_none()
+            && self.requests.barriers.is_none()
             && !is_blank
             && !self.initial.is_unconfirmed()
             && !self.is_wrong
@@ -195,7 +214,11 @@ impl<S: StateMachine> Replica<S> {
         self.drive_comparison();
         self.ask_for_addresses();
         self.resume_restore(outputs);
-        for pending in [&mut self.refused, &mut self.results, &mut self.begun] {
+        for pending in [
+            &mut self.requests.refused,
+            &mut self.results,
+            &mut self.begun,
+        ] {
             if !pending.is_empty() {
                 outputs.append(pending);
             }
@@ -373,7 +396,7 @@ impl<S: StateMachine> Replica<S> {
     fn resolve(&mut self, request: RequestId, outcome: Outcome, outputs: &mut Vec<Output<S>>) {
         let error = match outcome {
             Outcome::Committed(id) => {
-                let known = self.session_requests.remove(&request);
+                let known = self.requests.in_sessions.remove(&request);
                 if id.index <= self.applied
                     && let Some(executor) = self.at_hand()
                 {
@@ -393,7 +416,7 @@ impl<S: StateMachine> Replica<S> {
                 RequestError::Rejected(Rejection::OwnStorageFull)
             }
             Outcome::ReadReady(index) => {
-                if let Some(query) = self.asked.remove(&request) {
+                if let Some(query) = self.requests.asked.remove(&request) {
                     self.answer_from(index, request, query, outputs);
                 } else if !self.waits_at_barrier(request, index) {
                     outputs.push(Output::Done { request, outcome });
@@ -412,19 +435,19 @@ impl<S: StateMachine> Replica<S> {
             Outcome::Superseded(id) => RequestError::Superseded(id),
             Outcome::Unknown => RequestError::Unknown,
         };
-        if self.asked.remove(&request).is_some() || self.take_asked_barrier(request) {
-            self.queries -= 1;
+        if self.requests.asked.remove(&request).is_some() || self.take_asked_barrier(request) {
+            self.requests.queries -= 1;
         }
-        self.session_requests.remove(&request);
+        self.requests.in_sessions.remove(&request);
         self.agreed.requests.remove(&request);
         outputs.push(Output::failed(request, error));
     }
 
     /// Fails all waiting requests, because the node has halted.
     pub(super) fn fail_all(&mut self, outputs: &mut Vec<Output<S>>) {
-        self.session_requests.clear();
+        self.requests.in_sessions.clear();
         self.deadlines.clear();
-        self.queries -= self.waiting.fail(outputs);
+        self.requests.queries -= self.waiting.fail(outputs);
         self.note_answered();
         self.fail_held(outputs);
         self.answer_barriers(outputs);

@@ -14,13 +14,13 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::event::{Event, Input};
-use crate::types::{ClusterId, GroupId, Identity, Index, Span, Time};
+use crate::primitives::{ClusterId, GroupId, Identity, Index, Span, Time};
 
 use super::machine::outbox::take_events;
 use super::{Replica, StateMachine};
 
-/// The memory for events, unless [`Replica::keep_events`] sets another limit.
-const KEPT_BYTES: usize = 64 << 20;
+/// The memory for events, unless the options set another limit.
+pub(super) const KEPT_BYTES: usize = 64 << 20;
 /// The memory that counts for an event besides its key and value. It covers the places in a log and in a copy of it.
 const EVENT_BYTES: usize = 512;
 /// The size of a batch from [`Replica::events`].
@@ -55,7 +55,7 @@ impl Position {
         }
     }
 
-    /// Checks a subscriber's position against one from a later [`Replica::read_index`].
+    /// Checks a subscriber's position against one from a later [`Input::Read`](crate::Input::Read).
     ///
     /// # Errors
     ///
@@ -197,6 +197,8 @@ pub struct EventLog {
     events: VecDeque<Emitted>,
     bytes: usize,
     bytes_max: usize,
+    /// The most that it may borrow from its host beyond that.
+    credit_bytes: usize,
 }
 
 impl fmt::Debug for EventLog {
@@ -215,6 +217,7 @@ impl EventLog {
             events: VecDeque::new(),
             bytes: 0,
             bytes_max: usize::MAX,
+            credit_bytes: 0,
         }
     }
 
@@ -302,7 +305,7 @@ impl EventLog {
             self.events.push_back(event);
         }
         self.end = self.end.max(end);
-        while self.bytes > self.bytes_max {
+        while self.borrowed_bytes() > self.credit_bytes {
             self.remove_oldest();
         }
     }
@@ -323,6 +326,10 @@ impl EventLog {
             self.remove_oldest();
         }
         self.start = self.start.max(up_to);
+    }
+
+    const fn borrowed_bytes(&self) -> usize {
+        self.bytes.saturating_sub(self.bytes_max)
     }
 
     fn remove_oldest(&mut self) {
@@ -373,10 +380,32 @@ impl<S: StateMachine> Replica<S> {
             .ok_or(WatchRefusal::WrongState)
     }
 
-    /// Sets the [memory](EventLog::bytes) for the latest events, from the next entry on. The default is 64 MiB.
-    pub fn keep_events(&mut self, bytes_max: usize) {
+    /// Sets the memory for the latest events, from the next entry on.
+    pub(crate) fn keep_events(&mut self, bytes_max: usize) {
         if let Some(log) = &mut self.events {
             log.bytes_max = bytes_max;
+        }
+    }
+
+    #[inline]
+    pub(crate) const fn emits_events(&self) -> bool {
+        self.events.is_some()
+    }
+
+    /// Lets the events exceed their own limit by this much. The host then limits the sum of all replicas.
+    pub(crate) fn lend_event_bytes(&mut self, bytes: usize) {
+        if let Some(log) = &mut self.events {
+            log.credit_bytes = bytes;
+        }
+    }
+
+    pub(crate) fn borrowed_event_bytes(&self) -> usize {
+        self.events.as_ref().map_or(0, |log| log.borrowed_bytes())
+    }
+
+    pub(crate) fn evict_oldest_event(&mut self) {
+        if let Some(log) = &mut self.events {
+            log.remove_oldest();
         }
     }
 

@@ -16,17 +16,17 @@
 //! | let it act at a certain time | [`Deadlines`], [`DeadlineQueue`], [`Deadline`] |
 //! | keep its state in a durable store of its own | [`Durable`] |
 //! | create a cluster from an existing state | [`FirstSnapshot`], [`ImportOptions`], [`FirstSnapshotError`] |
-//! | drive it | [`Replica`], [`Output`], [`Notification`], [`RequestError`]; [the guide](crate::guide::driving) |
-//! | call it on another thread, and measure the calls | [`Task`], [`Done`], [`MachineFailure`], [`MachineCall`], [`MachineCalls`], [`MethodCalls`] |
-//! | repeat commands without a second effect | [`ClientSession`], [`SessionId`], [`Serial`], [`Sequence`], [`SESSION_WINDOW`], [`Sessions`] |
+//! | drive it | [`Replica`], [`ReplicaOptions`], [`Output`], [`Completion`], [`RequestError`], [`Notice`]; for optional features: [`ReplicaInput`], [`Setting`], [`Diagnostics`]; [the guide](crate::guide::driving) |
+//! | call it on another thread, and measure the calls | [`Task`], [`Done`], [`MachineFailure`], [`MachineCall`] |
+//! | repeat commands without a second effect | [`SessionId`], [`Serial`], [`Sequence`], [`SESSION_WINDOW`], [`Sessions`] |
 //! | read without the leader | [`Stale`] |
 //! | publish changes to subscribers | [`Outbox`], [`EventLog`], [`Position`], [`Filter`], [`Batch`], [`Emitted`], [`WatchRefusal`] |
-//! | store snapshots in files | [`SnapshotJob`], [`SnapshotDone`], [`SnapshotBackoff`], [`SnapshotRefusal`], [`ReplicaImage`], [`ReadChunk`], [`Receiving`]; for a backup without a file: [`Export`] |
+//! | store snapshots in files | [`SnapshotJob`], [`SnapshotDone`], [`SnapshotRefusal`], [`ReplicaImage`], [`ReadChunk`]; for a backup without a file: [`Export`] |
 //! | store snapshots in a database | [`SnapshotTable`], [`TableSnapshots`] |
-//! | compare the states of replicas | [`FrozenState`], [`StateHash`], [`Divergence`] |
-//! | change the members in several steps, and report health | [`Admin`], [`AdminStep`], [`Standing`], [`LeaveRefusal`], [`HealthIssue`] |
+//! | compare the states of replicas | [`FrozenState`], [`StateHash`] |
+//! | change the members in several steps, and report health | [`Admin`], [`AdminStep`], [`LeaveRefusal`], [`HealthIssue`] |
 //! | form a cluster from a list of peers, and replace lost disks | [`Formation`], [`FormationStep`], [`FormationWait`] |
-//! | read the entries of a log | [`ReplicatedRequest`], [`command_of`] |
+//! | read the entries of a log | [`command_of`] |
 #![cfg_attr(
     feature = "described",
     doc = " | write a state machine from serde types that may change | [`SimpleMachine`], [`Simple`], [`Described`], [`Migrating`] |"
@@ -38,7 +38,7 @@
 //!
 //! # Example
 //!
-//! A sum in a cluster of one, without a disk. `raft-sim/examples/durable_replica.rs` adds the log and snapshots.
+//! A sum in a cluster of one, without a disk. An [engine](crate::engine) adds the log and snapshots.
 //!
 //! ```
 //! use std::hash::{BuildHasher, RandomState};
@@ -111,25 +111,29 @@
 mod admin;
 mod apply;
 mod comparison;
+mod diagnostics;
 mod directory;
 mod drain;
 mod events;
+mod input;
 mod machine;
-mod notification;
-mod output;
+mod options;
+mod refusals;
+mod reports;
 mod requests;
 mod snapshots;
 
 use alloc::boxed::Box;
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::VecDeque;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use core::fmt;
 
 use bytes::Bytes;
 
 pub use self::admin::formation::wait::FormationWait;
 pub use self::admin::formation::{Formation, FormationStep};
-pub use self::admin::standing::{LeaveRefusal, Standing};
+pub use self::admin::membership_state::LeaveRefusal;
 use self::admin::troubles::Gap;
 pub use self::admin::troubles::HealthIssue;
 pub use self::admin::{Admin, AdminStep};
@@ -139,18 +143,18 @@ use self::apply::executor::Executor;
 pub use self::apply::export::Export;
 use self::apply::failure::Failures;
 pub use self::apply::frozen::{FrozenState, StateHash};
-use self::apply::kept_results::KeptResults;
+pub use self::apply::stopwatch::MachineCall;
 use self::apply::stopwatch::Totals;
-pub use self::apply::stopwatch::{MachineCall, MachineCalls, MethodCalls};
 use self::apply::task::{Answers, Calls};
 pub use self::apply::task::{Done, Task};
 use self::apply::watchdog::Watchdog;
 use self::comparison::Comparison;
-pub use self::comparison::Divergence;
 use self::comparison::initial_state::InitialState;
+pub use self::diagnostics::Diagnostics;
 use self::directory::Directory;
 pub(crate) use self::drain::PassOn;
 pub use self::events::{Batch, Emitted, EventLog, Filter, Position, WatchRefusal};
+pub use self::input::{Completion, ReplicaInput};
 pub use self::machine::command::{Command, CommandError, Serde, decode_reply, encode_reply};
 pub use self::machine::deadlines::{Deadline, DeadlineQueue, Deadlines};
 #[cfg(feature = "described")]
@@ -166,48 +170,57 @@ pub use self::machine::processors::{
 #[cfg(feature = "described")]
 pub use self::machine::simple::{Simple, SimpleMachine};
 pub use self::machine::{Applied, Durable, StateMachine};
-pub use self::notification::Notification;
-pub use self::output::{Output, ReadChunk, RequestError, SnapshotRefusal};
-use self::requests::arena::Arena;
-use self::requests::barriers::Barriers;
+pub use self::options::{ReplicaOptions, Setting};
+pub use self::refusals::{RequestError, SnapshotRefusal};
+pub use self::reports::Notice;
+use self::requests::Requests;
 pub(crate) use self::requests::cancellation::{CancelToken, Cancellable};
-pub use self::requests::encoding::{ReplicatedRequest, command_of};
+pub use self::requests::encoding::command_of;
 use self::requests::held_commands::Held;
-use self::requests::known_variants::KnownVariants;
 use self::requests::positions::ReadIndexes;
-use self::requests::sessions::{Bound, SessionRequest};
+use self::requests::sessions::Bound;
 pub use self::requests::stale_reads::Stale;
 use self::requests::waiting::Waiting;
 use self::snapshots::Snapshots;
-pub use self::snapshots::backoff::SnapshotBackoff;
+use self::snapshots::backoff::Backoff;
 pub(crate) use self::snapshots::distance::Headroom;
-pub use self::snapshots::fetch::Receiving;
 pub use self::snapshots::first::{FirstSnapshot, FirstSnapshotError, ImportOptions};
-pub use self::snapshots::jobs::{SnapshotDone, SnapshotJob};
+pub use self::snapshots::jobs::{ReadChunk, SnapshotDone, SnapshotJob};
 pub use self::snapshots::table::{SnapshotTable, TableSnapshots};
+pub(crate) use self::snapshots::table::{decode_verdict, encode_verdict};
 use self::snapshots::transfer::Transfer;
 
-use crate::action::{Action, Quota, Refusal, Rejection};
-#[doc(hidden)]
-pub use crate::codec::variants::Variant;
+use crate::action::{Action, Outcome, Rejection};
+use crate::snapshot::SnapshotMeta;
 pub use crate::state::context::ImageContext;
 pub use crate::state::image::{
     Image, ImageError, Sink, Source, Verified, read_exact, read_part, write_part,
 };
 pub use crate::state::replica_image::ReplicaImage;
-pub use crate::state::sessions::client::{
-    ClientSession, SESSION_WINDOW, Sequence, Serial, SessionId,
-};
+pub use crate::state::sessions::client::{SESSION_WINDOW, Sequence, Serial, SessionId};
 pub use crate::state::sessions::table::Sessions;
 
+// For the other crates of this project, and for tests.
+#[doc(hidden)]
+pub use self::{
+    admin::membership_state::MembershipState,
+    apply::stopwatch::{MachineCalls, MethodCalls},
+    comparison::Divergence,
+    requests::encoding::ReplicatedRequest,
+    snapshots::fetch::Receiving,
+};
+#[doc(hidden)]
+pub use crate::codec::variants::Variant;
+#[doc(hidden)]
+pub use crate::state::sessions::client::ClientSession;
+
 use crate::error::RestoreError;
-use crate::event::{Consistency, Event, Input};
+use crate::event::{Event, Input};
 use crate::message::Body;
 use crate::node::{Leadership, Node, Restored, Status};
 use crate::options::Options;
+use crate::primitives::{EntryId, Identity, Index, RequestId, Time};
 use crate::record::{Occasion, RecordedNode};
-use crate::types::pending_ids::PendingIds;
-use crate::types::{EntryId, Identity, Index, RequestId, Term, Time};
 
 /// A node and its state machine. The [module](self#example) has a complete example.
 ///
@@ -215,87 +228,17 @@ use crate::types::{EntryId, Identity, Index, RequestId, Term, Time};
 ///
 /// | task | methods |
 /// | --- | --- |
-/// | create it, pass inputs and get outputs | [`new`](Self::new), [`handle`](Self::handle), [`next_deadline`](Self::next_deadline), [`drain`](Self::drain), [`poll_notification`](Self::poll_notification), [`count_refused`](Self::count_refused) |
+/// | drive it | [`new`](Self::new), [`handle`](Self::handle), [`next_deadline`](Self::next_deadline), [`drain`](Self::drain), [`complete`](Self::complete), [`report`](Self::report) |
 /// | replicate a command | [`propose`](Self::propose), [`propose_in_term`](Self::propose_in_term) |
 /// | replicate it in a session | [`register`](Self::register), [`propose_in`](Self::propose_in), [`propose_bytes_in`](Self::propose_bytes_in), [`end_session`](Self::end_session), [`sessions`](Self::sessions) |
-/// | read | [`query`](Self::query), [`query_with`](Self::query_with), [`read_barrier`](Self::read_barrier), [`read_index`](Self::read_index), [`query_stale`](Self::query_stale), [`check_initial_state_is_shared`](Self::check_initial_state_is_shared), [`staleness`](Self::staleness), [`machine`](Self::machine), [`unchecked_machine`](Self::unchecked_machine), [`clock`](Self::clock) |
-/// | serve subscribers | [`events`](Self::events), [`event_log`](Self::event_log), [`position_of`](Self::position_of), [`keep_events`](Self::keep_events), [`current_until`](Self::current_until) |
-/// | see its role and health | [`status`](Self::status), [`identity`](Self::identity), [`leadership`](Self::leadership), [`leads_until`](Self::leads_until), [`troubles`](Self::troubles), [`why_behind`](Self::why_behind), [`is_hanging`](Self::is_hanging), [`machine_failure`](Self::machine_failure), [`receiving`](Self::receiving) |
-/// | ask for a snapshot or a backup | [`snapshot`](Self::snapshot), [`export`](Self::export) |
-/// | take snapshots of a large state less often | [`scale_snapshot_distance`](Self::scale_snapshot_distance), [`set_free_disk_bytes`](Self::set_free_disk_bytes) |
-/// | report the work on snapshots | [`snapshot_done`](Self::snapshot_done) for a [`SnapshotJob`]; otherwise [`snapshot_failed`](Self::snapshot_failed), [`restored`](Self::restored), [`restore_failed`](Self::restore_failed), [`retry_restore`](Self::retry_restore), [`chunk_read`](Self::chunk_read), [`receive_begun`](Self::receive_begun), [`chunk_written`](Self::chunk_written), [`received`](Self::received), [`receive_failed`](Self::receive_failed). At any time: [`snapshot_damaged`](Self::snapshot_damaged), [`set_image_pause`](Self::set_image_pause), [`image_context`](Self::image_context) |
-/// | go on with a full disk | [`make_room`](Self::make_room), [`apply_from_memory`](Self::apply_from_memory) |
-/// | upgrade the program | [`agree_version`](Self::agree_version), [`agreed_version`](Self::agreed_version), [`agreed_versions`](Self::agreed_versions), [`known_versions`](Self::known_versions), [`holds_versions`](Self::holds_versions), [`introduce`](Self::introduce) |
-/// | call the state machine on another thread | [`defer_calls`](Self::defer_calls), [`has_calls`](Self::has_calls), [`is_calling`](Self::is_calling), [`put_back`](Self::put_back) |
-/// | contain its panics, and measure its calls | [`contain_panics`](Self::contain_panics), [`time_calls`](Self::time_calls), [`machine_calls`](Self::machine_calls) |
-/// | compare states with other replicas | [`compare_states`](Self::compare_states), [`hashed`](Self::hashed), [`compared`](Self::compared), [`divergence`](Self::divergence), [`is_wrong`](Self::is_wrong), [`recall_verdict`](Self::recall_verdict) |
-/// | tell other members its address for clients | [`advertise`](Self::advertise) |
-/// | poll for one kind of [`Notification`] only | [`take_task`](Self::take_task), [`take_frozen`](Self::take_frozen), [`verdict`](Self::verdict), [`take_export`](Self::take_export), [`take_log_notice`](Self::take_log_notice), [`take_directory`](Self::take_directory), [`take_panic`](Self::take_panic), [`take_image_panic`](Self::take_image_panic), [`take_overdue_calls`](Self::take_overdue_calls), [`take_longest_call`](Self::take_longest_call) |
-/// | record its inputs for a replay | [`record`](Self::record), [`record_commands`](Self::record_commands), [`recording`](Self::recording), [`recording_since`](Self::recording_since) |
+/// | read | [`query`](Self::query), [`query_with`](Self::query_with), [`read_barrier`](Self::read_barrier), [`query_stale`](Self::query_stale), [`check_initial_state_is_shared`](Self::check_initial_state_is_shared), [`staleness`](Self::staleness), [`machine`](Self::machine), [`unchecked_machine`](Self::unchecked_machine), [`clock`](Self::clock) |
+/// | serve subscribers | [`events`](Self::events), [`event_log`](Self::event_log), [`position_of`](Self::position_of), [`current_until`](Self::current_until) |
+/// | see its role and health | [`status`](Self::status), [`identity`](Self::identity), [`leadership`](Self::leadership), [`leads_until`](Self::leads_until), [`troubles`](Self::troubles), [`diagnostics`](Self::diagnostics), [`is_wrong`](Self::is_wrong), [`is_hanging`](Self::is_hanging), [`machine_failure`](Self::machine_failure), [`recording`](Self::recording) |
+/// | ask for a snapshot or a backup, and read one | [`snapshot`](Self::snapshot), [`export`](Self::export), [`image_context`](Self::image_context) |
+/// | upgrade the program | [`agree_version`](Self::agree_version), [`agreed_versions`](Self::agreed_versions), [`known_versions`](Self::known_versions) |
+/// | use the state machine on another thread | [`is_calling`](Self::is_calling), [`take_task`](Self::take_task) |
 ///
 /// Changes of members and transfers of leadership are [`Input`]s.
-///
-/// # Results beside `Output`
-///
-/// [`drain`](Self::drain) returns all that a plain driver needs. The results of optional features
-/// are [`Notification`]s. After each drain, call [`poll_notification`](Self::poll_notification)
-/// until it returns `None`:
-///
-/// ```
-/// # use raft_core::replica::{Notification, Output, Replica, StateMachine};
-/// # use raft_core::Time;
-/// /// Runs after each batch of inputs, in a driver that defers calls and compares states.
-/// fn settle<S: StateMachine>(
-///     replica: &mut Replica<S>,
-///     outputs: &mut Vec<Output<S>>,
-///     now: fn() -> Time,
-/// ) {
-///     replica.drain(outputs);
-///     while let Some(notification) = replica.poll_notification() {
-///         match notification {
-///             Notification::RunTask(task) => {
-///                 let done = task.run();
-///                 replica.put_back(now(), done);
-///             }
-///             Notification::HashState(state) => {
-///                 let hash = state.hash();
-///                 replica.hashed(now(), hash);
-///             }
-///             Notification::VerdictChanged(verdict) => store_verdict(verdict),
-///             _ => {}
-///         }
-///         replica.drain(outputs);
-///     }
-/// }
-/// # fn store_verdict(_: Option<raft_core::Index>) {}
-/// # use raft_core::{ClusterId, Configuration, GroupId, Identity, Member, NodeId, Options, Restored, Span, StorageId};
-/// # use raft_core::replica::{Applied, Serde};
-/// # struct Idle;
-/// # impl StateMachine for Idle {
-/// #     type Command = Serde<()>;
-/// #     type Query = ();
-/// #     type Reply = ();
-/// #     type Image = Serde<()>;
-/// #     fn apply(&mut self, _: Applied<Serde<()>>) {}
-/// #     fn query(&self, _: &()) {}
-/// #     fn image(&self) -> Serde<()> { Serde(()) }
-/// #     fn restore(&mut self, _: Serde<()>) {}
-/// #     fn encode_reply(_: &()) -> Option<raft_core::Bytes> {
-/// #         None
-/// #     }
-/// #     fn decode_reply(_: &raft_core::Bytes) -> Option<()> {
-/// #         None
-/// #     }
-/// # }
-/// # let member = Member { node: NodeId(1), store: StorageId(0xa1) };
-/// # let identity = Identity { group: GroupId(0), cluster: ClusterId(0xc1), member };
-/// # let restored = Restored::new(identity, Configuration::of_voters([member]));
-/// # let mut replica = Replica::new(Time(0), Options::default(), restored, Idle, 0).unwrap();
-/// # replica.defer_calls();
-/// # replica.compare_states(Span::from_millis(1_000));
-/// # settle(&mut replica, &mut Vec::new(), || panic!("an idle replica has no work"));
-/// ```
-#[derive(Debug)]
 // A host with many replicas mostly waits for their cache lines. So the fields of every turn come first, up to `node`, and then
 // those of every task, up to `snapshots`.
 #[repr(C)]
@@ -308,8 +251,8 @@ pub struct Replica<S: StateMachine> {
     defers: bool,
     /// Whether the comparison has a verdict about this replica.
     is_wrong: bool,
-    /// The same, as the driver knows it from [`Notification::VerdictChanged`] or from its store.
-    is_reported_wrong: bool,
+    /// The same, as the store has it once its jobs are done; `None` after a failed write.
+    is_stored_wrong: Option<bool>,
     /// Whether entries without space on the disk are applied all the same.
     applies_from_memory: bool,
     /// Whether the command of a client was proposed since the start.
@@ -349,36 +292,40 @@ pub struct Replica<S: StateMachine> {
     agreed: Agreed,
     failures: Failures,
     snapshots: Snapshots,
-    /// Queries whose read index is not known yet.
-    asked: BTreeMap<RequestId, Cancellable<S::Query>>,
-    /// Number of queries and read barriers without a reply.
-    queries: usize,
-    /// Replies to requests that were refused immediately.
-    refused: Vec<Output<S>>,
-    /// Requests in sessions that are not committed yet.
-    session_requests: BTreeMap<RequestId, SessionRequest>,
-    /// Memory for the bytes of commands.
-    arena: Arena,
+    requests: Requests<S>,
+    /// Memory for the actions of the node.
     actions: Vec<Action>,
     /// Outputs for the driver that inputs caused, until the next drain.
     begun: Vec<Output<S>>,
-    /// Changes of the origin of that store, while a task has the state machine.
-    origin_changes: Vec<apply::origin::Change>,
+
+    // Snapshots for and from other members.
     transfer: Transfer,
+    backoff: Option<Box<Backoff>>,
+    image_context: Option<ImageContext>,
+
+    // Whether the state equals that of the other members.
+    initial: InitialState,
     /// The encoding of images, if equal states always have equal ones.
     canonical: Option<u32>,
+    /// Changes of the origin of the machine's own store, while a task has the state machine.
+    origin_changes: Vec<apply::origin::Change>,
+
+    // What clients and operators are told.
     /// The last time at which claims stood for heartbeats, if there are events.
     kept_current: Option<Time>,
     directory: Option<Box<Directory>>,
     /// The entry that was missing at the last heartbeat.
     gap: Option<Box<Gap>>,
-    /// Results of the state machine that a task of the host would have taken along.
-    kept_results: Option<Box<KeptResults<S>>>,
-    image_context: Option<ImageContext>,
-    barriers: Option<Box<Barriers>>,
-    initial: InitialState,
-    pending_ids: PendingIds,
-    variants: KnownVariants,
+}
+
+// The state of a program does not belong in a driver's log.
+impl<S: StateMachine> fmt::Debug for Replica<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Replica")
+            .field("status", &self.status())
+            .field("diagnostics", &self.diagnostics())
+            .finish_non_exhaustive()
+    }
 }
 
 impl<S: StateMachine> Replica<S> {
@@ -394,12 +341,13 @@ impl<S: StateMachine> Replica<S> {
     /// Also if the machine [holds data](StateMachine::holds_data) that was never imported.
     pub fn new(
         at: Time,
-        options: impl Into<Arc<Options>>,
+        options: impl Into<ReplicaOptions>,
         mut restored: Restored,
         mut machine: S,
         seed: u128,
     ) -> Result<Self, RestoreError> {
-        let options = options.into();
+        let all_options = options.into();
+        let options = Arc::clone(&all_options.node);
         let own = named("StateMachine::durable", None, || machine.durable());
         durable::check_accounted(&restored, own.as_ref(), &machine)?;
         let opened = durable::open(&mut restored, own.as_ref())?;
@@ -426,7 +374,7 @@ impl<S: StateMachine> Replica<S> {
         let mut executor = Executor::new(at, machine, opened);
         executor.is_sound_after("StateMachine::durable");
         let transfer = Transfer::new(&node);
-        Ok(Self {
+        let mut replica = Self {
             node: RecordedNode::new(node),
             executor: Some(Box::new(executor)),
             defers: false,
@@ -439,14 +387,10 @@ impl<S: StateMachine> Replica<S> {
             applied: Index(0),
             unknown: None,
             waiting: Waiting::default(),
-            asked: BTreeMap::new(),
             deadlines: VecDeque::new(),
-            queries: 0,
-            refused: Vec::new(),
             held: Held::default(),
-            session_requests: BTreeMap::new(),
             agreed,
-            arena: Arena::default(),
+            requests: Requests::new(),
             options,
             actions: Vec::new(),
             begun: Vec::new(),
@@ -458,7 +402,7 @@ impl<S: StateMachine> Replica<S> {
             canonical,
             comparison: None,
             is_wrong: false,
-            is_reported_wrong: false,
+            is_stored_wrong: Some(false),
             applies_from_memory: false,
             has_served_writes: false,
             machine_calls: Totals::default(),
@@ -468,20 +412,13 @@ impl<S: StateMachine> Replica<S> {
             reads: ReadIndexes::default(),
             directory: None,
             gap: None,
-            kept_results: None,
+            backoff: None,
             image_context,
-            barriers: None,
             initial,
-            pending_ids: PendingIds::default(),
-            variants: KnownVariants::of::<S::Command>(),
             allowance: u64::MAX,
-        })
-    }
-
-    /// Lets a new replica number its messages as if it had forwarded so many, to simulate a long uptime.
-    #[doc(hidden)]
-    pub fn skip_numbers(&mut self, count: u64) {
-        self.node.skip_numbers(count);
+        };
+        replica.configure(&all_options);
+        Ok(replica)
     }
 
     /// Returns the state machine in its current state; for a linearizable answer use [`Replica::query`].
@@ -548,70 +485,15 @@ impl<S: StateMachine> Replica<S> {
 
     /// Returns whether this node leads as a voter, in less time than [`Replica::status`].
     #[doc(hidden)]
-    #[must_use]
     pub fn leads_as_voter(&self) -> bool {
         self.node.leads_as_voter()
     }
 
-    /// Records the latest calls that change the node, as [`RecordedNode::record`].
-    pub fn record(&mut self, bytes_max: usize) {
-        self.node.record(bytes_max);
-    }
-
-    /// Also records the content of commands, as [`RecordedNode::record_commands`].
-    pub fn record_commands(&mut self) {
-        self.node.record_commands();
-    }
-
-    /// Returns the file with the recorded calls, as [`RecordedNode::recording`].
+    /// Returns the file with the [recorded](ReplicaOptions::recording_bytes_max) calls from about
+    /// `since` on, and the time at which it begins, as [`RecordedNode::recording_since`].
     #[must_use]
-    pub fn recording(&self, occasion: &Occasion) -> Option<Vec<Bytes>> {
-        self.node.recording(occasion)
-    }
-
-    /// Returns a smaller file, as [`RecordedNode::recording_since`].
-    #[must_use]
-    pub fn recording_since(&self, occasion: &Occasion, since: Time) -> Option<(Time, Vec<Bytes>)> {
+    pub fn recording(&self, occasion: &Occasion, since: Time) -> Option<(Time, Vec<Bytes>)> {
         self.node.recording_since(occasion, since)
-    }
-
-    /// Measures calls of the state machine with this clock.
-    pub const fn time_calls(&mut self, clock: fn() -> Time) {
-        if let Some(executor) = &mut self.executor {
-            executor.stopwatch.clock = Some(clock);
-        }
-    }
-
-    /// Returns the longest call of the state machine since the last time. Calls in a row count as one.
-    pub const fn take_longest_call(&mut self) -> Option<MachineCall> {
-        let kept = match &mut self.kept_results {
-            Some(kept) => kept.longest_call.take(),
-            None => None,
-        };
-        let Some(executor) = &mut self.executor else {
-            return kept;
-        };
-        match (kept, executor.stopwatch.longest.take()) {
-            (Some(earlier), Some(later)) if earlier.took.0 >= later.took.0 => kept,
-            (_, Some(later)) => Some(later),
-            (_, None) => kept,
-        }
-    }
-
-    /// Returns how often each method of the state machine was called, and for how long. The calls of a task are included
-    /// when it has ended.
-    #[must_use]
-    pub fn machine_calls(&self) -> MachineCalls {
-        let own = self
-            .executor
-            .as_ref()
-            .map(|executor| &executor.stopwatch.totals);
-        own.unwrap_or(&self.machine_calls).calls()
-    }
-
-    /// Counts a message that the driver refused, for example because it came from another cluster.
-    pub fn count_refused(&mut self, refusal: Refusal) {
-        self.node.count_refused(refusal);
     }
 
     /// Returns the time at which to call [`Replica::handle`] with `Input::Tick`.
@@ -623,7 +505,7 @@ impl<S: StateMachine> Replica<S> {
     /// Handles an event other than a client request.
     ///
     /// Use [`Replica::propose`] for commands. The bytes of [`Input::Propose`] and
-    /// [`Input::ProposeInTerm`] have to be an encoded [`ReplicatedRequest`], which gets the checks
+    /// [`Input::ProposeInTerm`] have to be in the encoding of the log, and get the checks
     /// of all commands. Other bytes are refused with [`RequestError::Unreadable`].
     pub fn handle(&mut self, event: Event) {
         if event
@@ -656,7 +538,14 @@ impl<S: StateMachine> Replica<S> {
         } else if matches!(input, Input::Bootstrap { .. }) {
             self.handle_bootstrap(Event { at, input });
         } else if matches!(input, Input::StorageFull) {
-            self.on_storage_full(Event { at, input });
+            // The input does not say how much space the log needs.
+            self.on_log_space(at, Some(0));
+        } else if matches!(input, Input::StorageAvailable) {
+            self.on_log_space(at, None);
+        } else if matches!(input, Input::Tick) {
+            self.tick_watchdog();
+            self.node.handle(Event { at, input });
+            self.end_pauses(at);
         } else if let Input::Propose { request, command } = input {
             self.submit_request(at, request, command, Bound::Nowhere);
         } else if let Input::ProposeInTerm {
@@ -669,8 +558,6 @@ impl<S: StateMachine> Replica<S> {
         } else {
             if let Input::PeerDown { peer } = input {
                 self.lose_source(peer);
-            } else if matches!(input, Input::Tick) {
-                self.tick_watchdog();
             }
             self.node.handle(Event { at, input });
         }
@@ -696,104 +583,127 @@ impl<S: StateMachine> Replica<S> {
             self.kept_current = Some(self.now);
         }
     }
+}
 
-    /// Replicates a command. A later [`Replica::drain`] returns its reply.
-    pub fn propose(&mut self, at: Time, request: RequestId, command: &S::Command) {
-        if self.takes_id(request) {
-            self.submit(at, request, command, Bound::Nowhere);
-        }
-    }
-
-    /// Replicates a command that is appended in `term` or not at all, as [`Input::ProposeInTerm`]. Use it for a command that
-    /// the leader computed from its own state, with the [token](Leadership::token) that it had then.
-    pub fn propose_in_term(
-        &mut self,
-        at: Time,
+/// Work for the driver of a replica.
+pub enum Output<S: StateMachine> {
+    /// An action of the node, but never `Apply` or `Resolve`, which the replica executes itself.
+    Action(Action),
+    /// The result of a request.
+    Reply {
+        /// The request.
         request: RequestId,
-        term: Term,
-        command: &S::Command,
-    ) {
-        if self.takes_id(request) {
-            self.submit(at, request, command, Bound::Term(term));
-        }
-    }
-
-    /// Replicates a command that a client has encoded, as [`Replica::propose_in`]. The log gets exactly these bytes.
-    ///
-    /// Use it for commands from other processes. If this program decoded such a command and encoded it again, it could add
-    /// or rename fields, and members with an earlier program would halt at it. Bytes that this program cannot decode are
-    /// refused with [`RequestError::Unreadable`].
-    pub fn propose_bytes_in(
-        &mut self,
-        at: Time,
+        /// The reply of the state machine, or the reason why there is none.
+        result: Result<S::Reply, RequestError>,
+    },
+    /// A request to the node itself took effect: a change of membership, an agreement on a version, a leadership
+    /// transfer, solo, reset, `Input::Read` or [`Replica::read_barrier`]. If it fails,
+    /// the output is a `Reply` with the error.
+    Done {
+        /// The request.
         request: RequestId,
-        serial: Serial,
-        command: &Bytes,
-    ) {
-        if !self.takes_id(request) {
-            return;
-        }
-        match serial.refusal() {
-            Some(error) => self.refuse(at, request, error),
-            None => self.submit_bytes(at, request, command, Bound::Session(serial)),
-        }
-    }
-
-    /// Refuses a request without passing it to the node.
-    pub(crate) fn refuse(&mut self, at: Time, request: RequestId, error: RequestError) {
-        self.now = self.now.max(at);
-        self.refused.push(Output::failed(request, error));
-    }
-
-    /// Answers a query linearizably. A later [`Replica::drain`] returns the reply.
-    pub fn query(&mut self, at: Time, request: RequestId, query: S::Query) {
-        self.query_with(at, request, Consistency::Linearizable, query);
-    }
-
-    /// Answers a query with the requested consistency. A later [`Replica::drain`] returns the reply.
-    pub fn query_with(
-        &mut self,
-        at: Time,
+        /// The outcome: `Changed`, `Transferred`, `Alone`, `Emptied` or `ReadReady`.
+        outcome: Outcome,
+    },
+    /// A session that was requested with [`Replica::register`] has begun, or one has ended after
+    /// [`Replica::end_session`].
+    Registered {
+        /// The request.
         request: RequestId,
-        consistency: Consistency,
-        query: S::Query,
-    ) {
-        self.query_cancellable(at, request, consistency, Cancellable { query, token: None });
-    }
-
-    #[inline]
-    pub(crate) fn query_cancellable(
-        &mut self,
-        at: Time,
+        /// The id of the session.
+        session: SessionId,
+    },
+    /// The result of a call of [`Replica::snapshot`]: a snapshot with everything that was applied at that time.
+    Snapshot {
+        /// The request.
         request: RequestId,
-        consistency: Consistency,
-        query: Cancellable<S::Query>,
-    ) {
-        if self.admits_query(at, request) {
-            self.asked.insert(request, query);
-            let input = Input::Read {
-                request,
-                consistency,
-            };
-            self.handle_admitted(Event { at, input });
-        }
+        /// The last entry in the snapshot, or the reason why there is none.
+        result: Result<EntryId, SnapshotRefusal>,
+    },
+    /// Work on the store of snapshots. Run the jobs in their order, on any thread, and pass each
+    /// result to [`Replica::complete`].
+    Job(SnapshotJob<S::Image>),
+    /// [Deferred](ReplicaOptions::defers_calls) calls of the state machine. Run them on any
+    /// thread, and pass the result to [`Replica::complete`]. The task owns the state machine, so
+    /// nothing is applied until then. It is the last output of its drain.
+    Call(Task<S>),
+    /// The result of [`Replica::export`]. A replica that halts may never have one.
+    Exported(Result<Export<S::Image>, SnapshotRefusal>),
+    /// The replica has become able to take a snapshot, or unable. If it uses a
+    /// [`SharedWal`](crate::wal::SharedWal), pass that on as
+    /// [`SharedTask::CanCompact`](crate::wal::SharedTask::CanCompact). Otherwise state machines that
+    /// hang can fill the log for all groups.
+    CanCompact(bool),
+    /// Information for the log, or for clients.
+    Notice(Notice),
+}
+
+impl<S: StateMachine> Output<S> {
+    /// Returns the job that writes an image to a new snapshot.
+    const fn of_image(snapshot: SnapshotMeta, image: ReplicaImage<S::Image>) -> Self {
+        Self::Job(SnapshotJob::Take(snapshot, image))
     }
 
-    /// Counts a new query, or refuses it.
-    #[inline]
-    fn admits_query(&mut self, at: Time, request: RequestId) -> bool {
-        if !self.takes_id(request) {
-            return false;
+    /// Returns whether this is the outcome of a request.
+    pub(crate) const fn ends_request(&self) -> bool {
+        matches!(
+            self,
+            Self::Reply { .. }
+                | Self::Done { .. }
+                | Self::Registered { .. }
+                | Self::Snapshot { .. }
+        )
+    }
+}
+
+impl<S: StateMachine> fmt::Debug for Output<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Action(action) => action.fmt(f),
+            Self::Reply { request, result } => f
+                .debug_struct("Reply")
+                .field("request", request)
+                .field("error", &result.as_ref().err())
+                .finish(),
+            Self::Done { request, outcome } => f
+                .debug_struct("Done")
+                .field("request", request)
+                .field("outcome", outcome)
+                .finish(),
+            Self::Registered { request, session } => f
+                .debug_struct("Registered")
+                .field("request", request)
+                .field("session", session)
+                .finish(),
+            Self::Snapshot { request, result } => write!(f, "Snapshot {request} {result:?}"),
+            Self::Job(job) => job.fmt(f),
+            Self::Call(task) => task.fmt(f),
+            Self::Exported(result) => write!(f, "Exported {result:?}"),
+            Self::CanCompact(can) => write!(f, "CanCompact {can}"),
+            Self::Notice(notice) => notice.fmt(f),
         }
-        let rejection = if self.is_wrong {
-            Rejection::WrongState
-        } else if self.queries >= self.options.requests_max as usize || !self.is_within_budget() {
-            Rejection::Busy(Quota::Requests)
-        } else {
-            self.queries += 1;
-            return true;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Output;
+    use crate::primitives::{EntryId, RequestId};
+    use crate::replica::{Processors, RequestError, SnapshotJob};
+    use alloc::format;
+    use bytes::Bytes;
+
+    /// Users' types need not implement `Debug`, and the contents of snapshots do not belong in a driver's log.
+    #[test]
+    fn outputs_are_printed_without_user_data() {
+        let id = EntryId::of(1, 7);
+        let job = SnapshotJob::Receive(id, 4, Bytes::from_static(b"secret"));
+        let part = Output::<Processors<()>>::Job(job);
+        assert_eq!(format!("{part:?}"), format!("Receive {id:?} at 4, 6 bytes"));
+        let lost = Output::<Processors<()>>::Reply {
+            request: RequestId(3),
+            result: Err(RequestError::Unknown),
         };
-        self.refuse(at, request, rejection.into());
-        false
+        assert!(format!("{lost:?}").contains("Unknown"));
     }
 }

@@ -6,14 +6,13 @@
 //! Invariant: an image is complete, of a known version and without trailing bytes before it replaces anything.
 
 use alloc::boxed::Box;
-use alloc::format;
-use alloc::vec;
+use alloc::{format, vec};
 
 use crate::membership::versions::Versions;
+use crate::primitives::Span;
 use crate::state::context::{ImageContext, write_in};
 use crate::state::image::{Image, ImageError, Sink, Source, read_exact};
 use crate::state::sessions::table::Sessions;
-use crate::types::Span;
 
 /// Layout without an agreement.
 const PLAIN: u8 = 1;
@@ -122,8 +121,8 @@ impl<I: Image> Image for ReplicaImage<I> {
 mod tests {
     use super::{ReplicaImage, ReplicaPart, copy_without_sessions};
     use crate::membership::versions::Versions;
+    use crate::primitives::{EntryId, Span};
     use crate::replica::{Image, ImageError, Serde, Sessions};
-    use crate::types::{EntryId, Span};
     use alloc::vec::Vec;
 
     const AGREED: Versions = Versions {

@@ -4,19 +4,19 @@ use alloc::string::ToString;
 use alloc::sync::Arc;
 use core::time::Duration;
 
+use crate::collections::map_of;
 use crate::membership::configuration::Configuration;
+use crate::primitives::{EntryId, Identity, Member, Span, Term};
 use crate::snapshot::SnapshotMeta;
 use crate::state::image::{ImageError, Sink, Source};
 use crate::state::replica_image::copy_without_sessions;
-use crate::types::collections::map_of;
-use crate::types::{EntryId, Identity, Member, Span, Term};
 use crate::wal::disk::Disk;
 use crate::wal::single::options::WalOptions;
 use crate::wal::snapshots::error::SnapshotError;
 use crate::wal::snapshots::file::SnapshotFile;
 use crate::wal::snapshots::image::SnapshotReader;
 
-use super::salvage::{SalvageError, Store};
+use crate::wal::salvage::{SalvageError, Store};
 
 /// The highest term of a backup that can be restored. New members refuse terms above twice as much.
 const TERM_MAX: u64 = 1 << 61;

@@ -14,6 +14,11 @@ use crate::wal::space::spare::{SPARE_NAME, is_kept};
 /// Temporary name of the first segment of a new store.
 pub(crate) const FRESH_NAME: &str = "fresh";
 
+/// The temporary folder of an import, inside the data folder.
+pub const IMPORTING: &str = "unfinished-import";
+/// The temporary folder of a salvage or a restore.
+pub const SALVAGING: &str = "salvaging";
+
 /// Writes the first segment of a log, unless the disk already holds one.
 pub(crate) fn create_log<D: Disk>(
     disk: &mut D,

@@ -59,6 +59,13 @@ pub trait Disk {
         false
     }
 
+    /// Returns whether the disk refuses all further operations, because its owner stops. Long work
+    /// that does not use the disk then ends early, too.
+    #[doc(hidden)]
+    fn is_closed(&self) -> bool {
+        false
+    }
+
     /// Writes all bytes at an offset, growing the file if needed.
     ///
     /// # Errors

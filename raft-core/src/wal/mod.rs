@@ -4,10 +4,11 @@
 //! | --- | --- |
 //! | supply the files | [`Disk`], [`DiskError`] |
 //! | create and open the log of one store | [`Wal`]: [`Wal::create`], [`Wal::recover`], [`WalOptions`], [`RecoveryError`] |
-//! | write, read and compact it | [`Wal::append`], [`Wal::sync`], [`Wal::try_read`], [`Wal::compact`], [`WalStats`] |
-//! | keep it working on a full disk | [`LogLane`], [`LogTask`], [`LaneEvent`] |
+//! | let an engine do all work on it | [`Storage::files`](crate::engine::Storage::files), [`LogWarning`] |
+//! | write, read and compact it yourself | [`Wal::append`], [`Wal::sync`], [`Wal::try_read`], [`Wal::compact`] |
+//! | keep that working on a full disk | [`LogLane`], [`LogTask`], [`LaneEvent`] |
 //! | keep the stores of many groups in one log | [`SharedWal`], [`SharedWalOptions`], [`SharedTask`], [`SharedEvent`] |
-//! | watch the space and the errors of that log | [`SharedSpace`], [`SharedWal::review`], [`SharedReview`] |
+//! | handle the errors of that log | [`SharedWal::review`], [`SharedReview`] |
 //! | write, read, send and receive snapshots | [`SnapshotStore`], [`SnapshotReader`], [`Chunk`], [`SnapshotError`] |
 //! | verify and restore a backup | [`verify_backup`], [`restore_backup`], [`restore_backup_with`], [`RESTORE_TERM_STEP`] |
 //! | list the records of a log and find damage | [`inspect`], [`InspectedFile`], [`InspectedSegment`], [`InspectedRecord`], [`InspectedSnapshot`] |
@@ -46,38 +47,48 @@
 //! dropped.
 
 // Each module imports only earlier ones: `disk`, `segments`, `snapshots`, `space`, `creation`, the two logs `single` and
-// `shared`, which do not know each other, and `tools`.
+// `shared`, which do not know each other, and `inspection`, `salvage` and `backup`, for files that no node has open.
+mod backup;
 mod creation;
 mod disk;
+mod inspection;
+mod salvage;
 mod segments;
 mod shared;
 mod single;
 mod snapshots;
 mod space;
-mod tools;
 
+pub(crate) use self::backup::{create_store, first_meta};
+pub use self::backup::{restore_backup, restore_backup_with, verify_backup};
 pub use self::disk::{Disk, DiskError};
-pub use self::segments::error::RecoveryError;
-pub use self::segments::stats::WalStats;
-pub use self::shared::{
-    SharedEvent, SharedReview, SharedSpace, SharedTask, SharedWal, SharedWalOptions,
+pub use self::inspection::shared::InspectedHostFile;
+pub use self::inspection::{
+    InspectedFile, InspectedRecord, InspectedSegment, InspectedSnapshot, inspect,
 };
+pub use self::salvage::{Contradiction, SalvageError, Salvaged, salvage};
+pub use self::segments::error::RecoveryError;
+pub use self::shared::{SharedEvent, SharedReview, SharedTask, SharedWal, SharedWalOptions};
 pub use self::single::Wal;
-pub use self::single::lane::{LaneEvent, LogLane};
+pub use self::single::event::{LaneEvent, LogWarning};
+pub use self::single::lane::LogLane;
 pub use self::single::options::WalOptions;
 pub use self::single::task::LogTask;
 pub use self::snapshots::error::SnapshotError;
 pub use self::snapshots::image::SnapshotReader;
 pub(crate) use self::snapshots::image::write_snapshot;
 pub use self::snapshots::store::{Chunk, SnapshotStore};
-pub(crate) use self::tools::backup::{create_store, first_meta};
-pub use self::tools::backup::{restore_backup, restore_backup_with, verify_backup};
-pub use self::tools::inspection::{
-    InspectedFile, InspectedRecord, InspectedSegment, InspectedSnapshot, inspect,
+pub use crate::recovery_term::RESTORE_TERM_STEP;
+
+// For the other crates of this project, and for tests.
+#[doc(hidden)]
+pub use self::{
+    creation::{IMPORTING, SALVAGING},
+    segments::stats::WalStats,
+    segments::witness::is_witness,
+    shared::SharedSpace,
+    single::worker::WalWorker,
 };
-pub use self::tools::salvage::{Contradiction, SalvageError, Salvaged, salvage};
-pub use self::tools::shared_inspection::InspectedHostFile;
-pub use crate::types::recovery_term::RESTORE_TERM_STEP;
 
 /// Version of the format of log files.
 pub const LOG_VERSION: u16 = segments::segment::VERSION;

@@ -2,9 +2,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a test may panic")]
 
-use std::sync::Arc;
-
-use raft_core::replica::Replica;
+use raft_core::replica::{Replica, ReplicaOptions};
 use raft_core::{Bytes, Event, Input, NodeId, Options, RequestId, Time};
 
 use crate::hosts::{Blob, Hosts, Ours, Setup, Sum};
@@ -15,18 +13,21 @@ const FOLLOWER: usize = 1;
 
 /// With fewer groups, each replica has a larger share of the host's own memory.
 fn hosts(groups: usize, version: u32) -> Hosts<Ours> {
-    let options = Arc::new(Options {
+    Hosts::idle(&setup(groups, version), |_| LEADER)
+}
+
+fn setup(groups: usize, version: u32) -> Setup {
+    let options = ReplicaOptions::from(Options {
         // These checks take time for each pending request.
         check_invariants: false,
         snapshot_log_bytes: 128 << 20,
         ..Options::default()
     });
-    let setup = Setup {
+    Setup {
         groups,
         options,
         version,
-    };
-    Hosts::idle(&setup, |_| LEADER)
+    }
 }
 
 /// Makes a number of requests to each replica of a host, and waits for their results.
@@ -92,12 +93,9 @@ fn a_replica_is_small_after_batches_of_commands_and_reads() {
 
 #[test]
 fn a_replica_is_small_after_deferred_calls() {
-    let mut hosts = hosts(16, 0);
-    for host in &mut hosts.hosts {
-        for id in &host.ids {
-            host.groups.replica_mut(*id).unwrap().defer_calls();
-        }
-    }
+    let mut setup = setup(16, 0);
+    setup.options.defers_calls = true;
+    let mut hosts = Hosts::idle(&setup, |_| LEADER);
     load(&mut hosts);
     check(hosts);
 }

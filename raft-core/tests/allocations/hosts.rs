@@ -6,16 +6,15 @@
     reason = "outputs may be added; healthy hosts need only some"
 )]
 
-use std::sync::Arc;
-
 use raft_core::groups::{Groups, GroupsInput, GroupsOptions, GroupsOutput, Packet, ReplicaId};
 use raft_core::replica::{
-    Applied, Command, CommandError, Output, Replica, Serde, SnapshotDone, SnapshotJob, StateMachine,
+    Applied, Command, CommandError, Output, Replica, ReplicaOptions, Serde, SnapshotDone,
+    SnapshotJob, StateMachine,
 };
 use raft_core::wal::Chunk;
 use raft_core::{
     Action, Bytes, ClusterId, Configuration, EntryId, GroupId, Identity, Input, Member, NodeId,
-    Options, RequestId, Restored, Span, StorageId, Time,
+    RequestId, Restored, Span, StorageId, Time,
 };
 
 /// The packets that wait for each host.
@@ -144,7 +143,7 @@ impl StateMachine for Sum {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Setup {
     pub(crate) groups: usize,
-    pub(crate) options: Arc<Options>,
+    pub(crate) options: ReplicaOptions,
     /// The version of commands that the state machines know.
     pub(crate) version: u32,
 }

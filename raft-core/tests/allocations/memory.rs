@@ -8,7 +8,7 @@
 
 use std::collections::VecDeque;
 
-use raft_core::replica::{Applied, Output, Replica, Serde, StateMachine};
+use raft_core::replica::{Applied, Output, Replica, Serde, SnapshotJob, StateMachine};
 use raft_core::{
     Action, Bytes, ClusterId, Configuration, Envelope, Event, GroupId, Identity, Input, Member,
     NodeId, Options, RequestId, Restored, RoleKind, Span, StorageId, Time,
@@ -151,7 +151,7 @@ impl Group {
             Output::Action(Action::ReadLog(read)) => {
                 unreachable!("no live node needs evicted entries: {read:?}")
             }
-            Output::TakeSnapshot { snapshot, .. } => {
+            Output::Job(SnapshotJob::Take(snapshot, _)) => {
                 self.snapshots += 1;
                 self.tell(place, Input::SnapshotTaken { snapshot });
             }

@@ -157,12 +157,18 @@ fn rare_messages_keep_their_bytes() {
     };
     let bodies = [
         Body::RequestPreVote { last: id },
-        Body::PreVoteReply { granted: true },
+        Body::PreVoteReply {
+            granted: true,
+            versions: None,
+        },
         Body::RequestVote {
             last: id,
             cause: Cause::Transfer(leader),
         },
-        Body::VoteReply { granted: true },
+        Body::VoteReply {
+            granted: true,
+            versions: None,
+        },
         Body::AppendReply(AppendOutcome::Conflict {
             previous: index,
             hint: id,
@@ -303,7 +309,11 @@ fn messages_of_minor_version_2_keep_their_bytes() {
 #[test]
 fn the_message_of_minor_version_4_keeps_its_bytes() {
     let (address, is_reply) = (":72".to_string(), true);
-    let told = Body::ClientAddress { address, is_reply };
+    let told = Body::ClientAddress {
+        address,
+        is_reply,
+        asker: Boot(0),
+    };
     check("address", "1d033a373201", &without_envelopes([told]));
 }
 
@@ -503,7 +513,7 @@ const SEGMENT: &str = "726166742d77616c01000100000000000200000000000000030000000
     0fb000201040101a10002010000000000000003000000040000000000000000000000000400000000000000010\
     3000000040000000000000002060000007365740101a10000000000000000001ee5efc2900100004559416b05 \
     403x00 6757221f080000001ee5efc20400000004000000fb0004";
-const COURSE: &str = "85886ef3";
+const COURSE: &str = "3a63fb9f";
 const CHANGES: &str = "06f6eb485b000000d3bdcfcb0600000004000000fb00020013000000010104070404030101a100000001030d01\
     a10008000000000000000300000004000000000000000000000000040000000000000001030000000400000000\
     00000002060000007365740101a1000000000000000091b174ca1b00000006f6eb480600000004000000fb0002\

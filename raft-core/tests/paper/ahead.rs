@@ -1,13 +1,13 @@
 //! Votes and snapshot marks that are durable ahead of entries that wait for space.
 
 use raft_core::{
-    Action, Body, ClusterId, HardState, Index, Input, Options, Outcome, RequestId, RoleKind,
-    StorageId, Term,
+    Action, ClusterId, HardState, Index, Input, Options, Outcome, RequestId, RoleKind, StorageId,
+    Term,
 };
 
 use super::subject::{
     Subject, append, applied, bodies, compactions, heartbeat, id, log, outcomes, persists,
-    request_vote, session,
+    request_vote, session, vote_reply,
 };
 
 /// Returns a follower in term 1 with one durable entry.
@@ -54,7 +54,7 @@ fn a_vote_that_went_ahead_during_a_loss_is_written_again_after_the_repair() {
     subject.step(Input::StorageFull);
     subject.now = subject.now + Options::default().election_timeout;
     let voted = subject.receive(3, 2, session(2), request_vote(id(1, 3)));
-    let granted = Body::VoteReply { granted: true };
+    let granted = vote_reply(true);
     assert!(!bodies(&persisted_ahead(&mut subject, &voted)).contains(&granted));
     assert_eq!(subject.node.status().recovering, Some(Index(2)));
 

@@ -59,7 +59,7 @@ fn helps(voter: &Subject) -> bool {
     let ask = asked.envelope(3, 10, session(10), request_vote(id(9, 9)));
     let granted = bodies(&asked.settle(Input::Receive(ask)))
         .iter()
-        .any(|body| matches!(body, Body::VoteReply { granted: true }));
+        .any(|body| matches!(body, Body::VoteReply { granted: true, .. }));
     let campaigns = bodies(&voter.clone().settle(Input::Campaign))
         .iter()
         .any(|body| matches!(body, Body::RequestPreVote { .. }));

@@ -3,13 +3,13 @@
 use raft_core::{Body, HaltReason, HardState, Index, Input, Options, RoleKind, Span, Term};
 
 use super::subject::{
-    Subject, append, bodies, halted, id, log, member, persists, read_of, request_vote, sent,
-    session, written_state,
+    Subject, append, bodies, halted, id, log, member, persists, pre_vote_reply, read_of,
+    request_vote, sent, session, vote_reply, written_state,
 };
 
 fn granted(actions: &[raft_core::Action]) -> Option<bool> {
     bodies(actions).into_iter().find_map(|body| match body {
-        Body::VoteReply { granted } | Body::PreVoteReply { granted } => Some(granted),
+        Body::VoteReply { granted, .. } | Body::PreVoteReply { granted, .. } => Some(granted),
         _ => None,
     })
 }
@@ -56,7 +56,7 @@ fn a_candidate_requests_votes_only_after_its_own_is_durable() {
     let mut subject = Subject::new(3);
     let asking = subject.time_out();
     let question = sent(&asking).next().unwrap().session;
-    let won = subject.receive(2, 0, question, Body::PreVoteReply { granted: true });
+    let won = subject.receive(2, 0, question, pre_vote_reply(true));
     assert_eq!(subject.role(), RoleKind::Candidate);
     assert_eq!(
         bodies(&won),
@@ -70,7 +70,7 @@ fn a_candidate_requests_votes_only_after_its_own_is_durable() {
     ));
     // With one more vote, the candidate has two of three.
     let ballot = sent(&durable).next().unwrap().session;
-    subject.receive(2, 1, ballot, Body::VoteReply { granted: true });
+    subject.receive(2, 1, ballot, vote_reply(true));
     assert_eq!(subject.role(), RoleKind::Leader);
 }
 
@@ -107,8 +107,8 @@ fn a_vote_of_an_earlier_attempt_does_not_count() {
     let mut stale = session(1);
     stale.counter = 1;
     for peer in subject.peers() {
-        subject.receive(peer, 0, stale, Body::VoteReply { granted: true });
-        subject.receive(peer, 0, stale, Body::PreVoteReply { granted: true });
+        subject.receive(peer, 0, stale, vote_reply(true));
+        subject.receive(peer, 0, stale, pre_vote_reply(true));
     }
     assert_eq!(subject.role(), RoleKind::PreCandidate);
 }
@@ -120,7 +120,7 @@ fn a_repeated_vote_counts_once() {
     let asking = subject.settle(Input::Campaign);
     let question = sent(&asking).next().unwrap().session;
     for _ in 0..3 {
-        subject.receive(2, 0, question, Body::PreVoteReply { granted: true });
+        subject.receive(2, 0, question, pre_vote_reply(true));
     }
     assert_eq!(
         subject.role(),
@@ -135,9 +135,9 @@ fn half_the_votes_are_not_a_majority() {
     let mut subject = Subject::new(4);
     let asking = subject.settle(Input::Campaign);
     let question = sent(&asking).next().unwrap().session;
-    subject.receive(2, 0, question, Body::PreVoteReply { granted: true });
+    subject.receive(2, 0, question, pre_vote_reply(true));
     assert_eq!(subject.role(), RoleKind::PreCandidate);
-    subject.receive(3, 0, question, Body::PreVoteReply { granted: true });
+    subject.receive(3, 0, question, pre_vote_reply(true));
     assert_eq!(subject.role(), RoleKind::Candidate);
 }
 
@@ -174,7 +174,7 @@ fn a_higher_term_in_a_rejection_is_adopted_without_a_vote() {
     let mut subject = Subject::new(3);
     let asking = subject.settle(Input::Campaign);
     let question = sent(&asking).next().unwrap().session;
-    let actions = subject.receive(2, 9, question, Body::PreVoteReply { granted: false });
+    let actions = subject.receive(2, 9, question, pre_vote_reply(false));
     assert_eq!((subject.role(), subject.term()), (RoleKind::Follower, 9));
     let state = written_state(&actions);
     assert_eq!(state.voted_for, None);
@@ -200,7 +200,7 @@ fn a_leader_ignores_late_pre_votes_and_campaign_requests() {
     let question = sent(&asking).next().unwrap().session;
     subject.elect();
     let term = subject.term();
-    subject.receive(3, term, question, Body::PreVoteReply { granted: true });
+    subject.receive(3, term, question, pre_vote_reply(true));
     subject.settle(Input::Campaign);
     assert_eq!((subject.role(), subject.term()), (RoleKind::Leader, term));
 }
@@ -295,13 +295,13 @@ fn a_node_being_removed_campaigns_without_counting_its_own_vote() {
     let asking = subject.time_out();
     assert_eq!(subject.role(), RoleKind::PreCandidate);
     let question = sent(&asking).next().unwrap().session;
-    subject.receive(2, 1, question, Body::PreVoteReply { granted: true });
+    subject.receive(2, 1, question, pre_vote_reply(true));
     assert_eq!(
         subject.role(),
         RoleKind::PreCandidate,
         "one of two votes, without its own"
     );
-    subject.receive(3, 1, question, Body::PreVoteReply { granted: true });
+    subject.receive(3, 1, question, pre_vote_reply(true));
     assert_eq!(subject.role(), RoleKind::Candidate);
 }
 
@@ -366,7 +366,7 @@ fn a_candidate_that_meets_the_leader_of_its_term_keeps_its_vote() {
     let mut subject = Subject::new(3);
     let asking = subject.settle(Input::Campaign);
     let question = sent(&asking).next().unwrap().session;
-    let reply = subject.envelope(2, 0, question, Body::PreVoteReply { granted: true });
+    let reply = subject.envelope(2, 0, question, pre_vote_reply(true));
     subject.settle(Input::Receive(reply));
     assert_eq!((subject.role(), subject.term()), (RoleKind::Candidate, 1));
     subject.receive(2, 1, session(1), append(id(0, 0), 0, vec![]));
@@ -418,11 +418,11 @@ fn a_vote_for_an_earlier_term_does_not_count() {
     let mut subject = Subject::new(3);
     let asking = subject.settle(Input::Campaign);
     let question = sent(&asking).next().unwrap().session;
-    let granted = Body::PreVoteReply { granted: true };
+    let granted = pre_vote_reply(true);
     let reply = subject.envelope(2, 0, question, granted);
     subject.settle(Input::Receive(reply));
     assert_eq!(subject.role(), RoleKind::Candidate);
-    let earlier = Body::VoteReply { granted: true };
+    let earlier = vote_reply(true);
     subject.receive(3, 0, session(0), earlier);
     assert_eq!(subject.role(), RoleKind::Candidate);
 }

@@ -11,7 +11,7 @@ use super::group::identity;
 use super::membership::configuration_entry;
 use super::subject::{
     Subject, append, applied, bodies, heartbeat, id, latest_round, log, member, outcomes,
-    request_vote, sent, session,
+    pre_vote_reply, request_vote, sent, session, vote_reply,
 };
 
 const MIB: u64 = 1 << 20;
@@ -133,7 +133,7 @@ impl Rig {
     fn votes(&mut self, term: u64) -> bool {
         self.subject.now = self.subject.now + Span::from_millis(60_000);
         let actions = self.receive(3, term, request_vote(self.subject.last()));
-        bodies(&actions).contains(&Body::VoteReply { granted: true })
+        bodies(&actions).contains(&vote_reply(true))
     }
 
     /// Lets timers expire until the node asks for pre-votes, and returns a request.
@@ -394,13 +394,13 @@ fn entries_without_space_stay_until_a_log_without_them_gets_the_vote() {
             &rig.subject
                 .receive(3, 1, session(2), Body::RequestPreVote { last }),
         );
-        assert!(replies.contains(&Body::PreVoteReply { granted }));
+        assert!(replies.contains(&pre_vote_reply(granted)));
     }
     assert!(rig.votes(2));
     assert_eq!(rig.subject.last(), in_memory);
 
     let replies = bodies(&rig.receive(3, 3, request_vote(stored)));
-    assert!(replies.contains(&Body::VoteReply { granted: true }));
+    assert!(replies.contains(&vote_reply(true)));
     assert_eq!(rig.subject.last(), stored);
 }
 
@@ -413,7 +413,7 @@ fn a_full_node_campaigns_without_the_entries_that_have_no_space() {
     assert_eq!(request.body, Body::RequestPreVote { last });
     let actions = rig
         .subject
-        .receive(3, 1, request.session, Body::PreVoteReply { granted: true });
+        .receive(3, 1, request.session, pre_vote_reply(true));
     assert!(bodies(&rig.run(actions)).contains(&request_vote(last)));
     assert_eq!(rig.subject.last(), last);
 }
@@ -455,7 +455,7 @@ fn a_voter_keeps_the_entries_that_the_candidate_has() {
     rig.receive(2, 1, append(shared, 0, vec![entry]));
     rig.ask_for_pre_votes();
     let replies = bodies(&rig.receive(3, 2, request_vote(shared)));
-    assert!(replies.contains(&Body::VoteReply { granted: true }));
+    assert!(replies.contains(&vote_reply(true)));
     assert_eq!(rig.subject.last(), shared);
 }
 
@@ -468,7 +468,7 @@ fn a_candidate_asks_for_votes_with_the_log_that_won_the_pre_vote() {
     let request = sent(&subject.time_out()).next().unwrap().clone();
     assert_eq!(request.body, Body::RequestPreVote { last: id(1, 1) });
     subject.step(Input::StorageFull);
-    subject.receive(3, 1, request.session, Body::PreVoteReply { granted: true });
+    subject.receive(3, 1, request.session, pre_vote_reply(true));
     assert_eq!(subject.last(), id(1, 1));
 }
 

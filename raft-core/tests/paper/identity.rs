@@ -6,7 +6,7 @@ use raft_core::{
 };
 
 use super::membership::{configuration_entry, of};
-use super::subject::{Subject, append, heartbeat, id, log, member, sent, session};
+use super::subject::{Subject, append, heartbeat, id, log, member, pre_vote_reply, sent, session};
 
 fn heard(subject: &Subject) -> Envelope {
     *subject.envelope(2, 1, session(1), heartbeat(0, 1))
@@ -82,7 +82,7 @@ fn a_vote_of_another_store_of_the_same_node_does_not_count() {
     let mut subject = Subject::new(3);
     let asking = subject.settle(Input::Campaign);
     let question = sent(&asking).next().unwrap().session;
-    let mut reply = subject.envelope(2, 0, question, Body::PreVoteReply { granted: true });
+    let mut reply = subject.envelope(2, 0, question, pre_vote_reply(true));
     reply.from.member.store = StorageId(999);
     subject.settle(Input::Receive(reply));
     assert_eq!(subject.role(), RoleKind::PreCandidate);

@@ -11,7 +11,7 @@ use raft_core::{
 use super::group::add_learner;
 use super::subject::{
     Subject, append, bodies, empty, fetching, id, log, member, persists, restores, sent, session,
-    snapshot,
+    snapshot, vote_reply,
 };
 
 pub(super) fn blank() -> Subject {
@@ -161,7 +161,7 @@ fn a_blank_store_joins_with_its_first_snapshot_in_one_write() {
     subject.now = subject.now + Options::default().election_timeout;
     let envelope = subject.envelope(3, 9, asked, question);
     let voted = subject.settle(Input::Receive(envelope));
-    assert!(bodies(&voted).contains(&Body::VoteReply { granted: true }));
+    assert!(bodies(&voted).contains(&vote_reply(true)));
     let other = foreign(&subject, heartbeat());
     assert_eq!(
         sent(&subject.step(Input::Receive(Box::new(other)))).count(),

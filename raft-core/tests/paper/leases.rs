@@ -39,7 +39,7 @@ fn promise_in(actions: &[Action]) -> Option<Span> {
 
 fn granted(actions: &[Action]) -> bool {
     bodies(actions).into_iter().any(|body| match body {
-        Body::VoteReply { granted } | Body::PreVoteReply { granted } => granted,
+        Body::VoteReply { granted, .. } | Body::PreVoteReply { granted, .. } => granted,
         _ => false,
     })
 }

@@ -7,7 +7,8 @@ use raft_core::{
 
 use super::group::Group;
 use super::subject::{
-    Subject, append, bodies, fetching, halted, heartbeat, id, proposals_session, session, snapshot,
+    Subject, append, bodies, fetching, halted, heartbeat, id, pre_vote_reply, proposals_session,
+    session, snapshot, vote_reply,
 };
 
 const SECOND: Span = Span(1_000_000_000);
@@ -22,8 +23,8 @@ fn the_last_possible_term_is_refused_in_every_message() {
     };
     for body in [
         Body::StaleTerm,
-        Body::PreVoteReply { granted: false },
-        Body::VoteReply { granted: false },
+        pre_vote_reply(false),
+        vote_reply(false),
         Body::AppendReply(AppendOutcome::Blank),
         append(id(0, 0), 0, vec![]),
         heartbeat(0, 1),

@@ -179,28 +179,30 @@ fn a_duplicate_request_is_answered_only_if_marked_as_repeated() {
         let control = control.clone();
         let question = subject.envelope(2, 1, session, forwarded(control));
         let said = subject.settle(Input::Receive(question));
-        let answers = sent(&said)
-            .filter(|envelope| matches!(envelope.body, Body::ForwardControlReply { .. }));
-        answers
-            .map(|answer| answer.session.added.0)
-            .collect::<Vec<_>>()
+        let answers = sent(&said).filter_map(|envelope| match envelope.body {
+            Body::ControlUnderWay => Some("under way"),
+            Body::ForwardControlReply { .. } if envelope.session == session => Some("outcome"),
+            Body::ForwardControlReply { .. } => Some("outcome in another session"),
+            _ => None,
+        });
+        answers.collect::<Vec<_>>()
     };
     let again = Session {
         added: Index(1),
         ..question
     };
-    assert_eq!(ask(&mut subject, question), [0; 0]);
+    assert_eq!(ask(&mut subject, question), [""; 0]);
     assert_eq!(
         ask(&mut subject, question),
-        [0; 0],
+        [""; 0],
         "a duplicate from the network"
     );
-    assert_eq!(ask(&mut subject, again), [2], "the change is under way");
+    assert_eq!(ask(&mut subject, again), ["under way"]);
     subject.confirm(&[2]);
     subject.matched(2, 3);
     subject.matched(2, 4);
-    assert_eq!(ask(&mut subject, question), [0; 0]);
-    assert_eq!(ask(&mut subject, again), [1], "it is done");
+    assert_eq!(ask(&mut subject, question), [""; 0]);
+    assert_eq!(ask(&mut subject, again), ["outcome"], "it is done");
 }
 
 fn forwarded(control: Control) -> Body {
@@ -274,12 +276,7 @@ fn a_progress_reply_extends_the_deadline_of_a_control_request() {
     let question = sent(&asked).next().unwrap().session;
     let timeout = Options::default().request_timeout;
     subject.now = begin + Span(timeout.0 - 1);
-    let under_way = Session {
-        added: Index(2),
-        ..question
-    };
-    let outcome = ControlOutcome::Busy;
-    let told = subject.receive(2, 1, under_way, Body::ForwardControlReply { outcome });
+    let told = subject.receive(2, 1, question, Body::ControlUnderWay);
     assert_eq!(outcomes(&told), []);
     subject.now = begin + timeout;
     assert_eq!(outcomes(&subject.step(Input::Tick)), []);

@@ -6,7 +6,7 @@ use raft_core::{
 };
 
 use super::group::{Group, identity};
-use super::subject::{Subject, bodies, latest_round, log, member, round_of, session};
+use super::subject::{Subject, bodies, latest_round, log, member, round_of, session, vote_reply};
 
 const TIMEOUT: Span = Span::from_millis(250);
 const BEAT: Span = Span::from_millis(50);
@@ -159,7 +159,7 @@ fn a_node_of_priority_zero_votes_like_any_other() {
     let ask = super::subject::request_vote(super::subject::id(0, 0));
     let asked = subject.envelope(2, 1, session(1), ask);
     let said = bodies(&subject.settle(Input::Receive(asked)));
-    assert_eq!(said, [Body::VoteReply { granted: true }]);
+    assert_eq!(said, [vote_reply(true)]);
 }
 
 /// Four election timeouts are twenty heartbeats.

@@ -8,7 +8,9 @@ use raft_core::{
 
 use super::group::{Group, remove};
 use super::membership::{SECOND, changed, configuration_entry, of};
-use super::subject::{Subject, append, bodies, id, member, outcomes, read_of, session};
+use super::subject::{
+    Subject, append, bodies, id, member, outcomes, pre_vote_reply, read_of, session,
+};
 
 /// Its candidacy may be needed to elect a leader that removes it (dissertation §4.2.2, S30).
 #[test]
@@ -25,7 +27,7 @@ fn a_node_removed_by_an_uncommitted_change_does_not_count_itself() {
         "it asks both voters and does not count itself"
     );
     let question = super::subject::sent(&asked).next().unwrap().session;
-    subject.receive(2, 1, question, Body::PreVoteReply { granted: true });
+    subject.receive(2, 1, question, pre_vote_reply(true));
     assert_eq!(
         subject.role(),
         RoleKind::PreCandidate,

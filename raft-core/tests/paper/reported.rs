@@ -10,7 +10,8 @@ use raft_core::{
 
 use super::group::{Group, add_learner, add_voter, identity, remove};
 use super::subject::{
-    self, Subject, append, bodies, fetching, heartbeat, id, log, member, sent, session, snapshot,
+    self, Subject, append, bodies, fetching, heartbeat, id, log, member, pre_vote_reply, sent,
+    session, snapshot,
 };
 
 const MILLI: Span = Span(1_000_000);
@@ -122,7 +123,7 @@ fn a_candidate_that_is_offered_a_snapshot_becomes_a_follower() {
     let mut subject = Subject::new(3);
     let asked = subject.settle(Input::Campaign);
     for question in sent(&asked).cloned().collect::<Vec<_>>() {
-        let granted = Body::PreVoteReply { granted: true };
+        let granted = pre_vote_reply(true);
         let reply = subject.envelope(question.to.node.0, 0, question.session, granted);
         subject.settle(Input::Receive(reply));
     }

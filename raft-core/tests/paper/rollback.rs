@@ -8,8 +8,8 @@ use raft_core::{
 
 use super::group::{Group, identity};
 use super::subject::{
-    Subject, append, bodies, command, empty, heartbeat, id, log, member, outcomes, request_vote,
-    round_of, sent, session,
+    Subject, append, bodies, command, empty, heartbeat, id, log, member, outcomes, pre_vote_reply,
+    request_vote, round_of, sent, session, vote_reply,
 };
 
 const SECOND: Span = Span(1_000_000_000);
@@ -162,14 +162,14 @@ fn a_node_that_lost_acknowledged_entries_helps_to_elect_nobody_without_them() {
     let last = id(1, 5);
     for (last, granted) in [(id(1, 4), false), (last, true)] {
         let said = subject.receive(3, 1, later(2), Body::RequestPreVote { last });
-        assert_eq!(bodies(&said), [Body::PreVoteReply { granted }]);
+        assert_eq!(bodies(&said), [pre_vote_reply(granted)]);
     }
     // It may have voted in the term of the loss.
     let said = subject.receive(3, 1, later(1), request_vote(last));
-    assert_eq!(bodies(&said), [Body::VoteReply { granted: false }]);
+    assert_eq!(bodies(&said), [vote_reply(false)]);
     let asked = subject.envelope(3, 2, later(2), request_vote(id(1, 4)));
     let said = bodies(&subject.settle(Input::Receive(asked)));
-    assert_eq!(said, [Body::VoteReply { granted: false }]);
+    assert_eq!(said, [vote_reply(false)]);
     // The missing entries arrive, but count only once they are durable.
     let rest = log(&[(1, 2), (1, 3), (1, 4), (1, 5)]);
     let filled = subject.receive(3, 2, session(2), append(id(1, 1), 5, rest));
@@ -180,7 +180,7 @@ fn a_node_that_lost_acknowledged_entries_helps_to_elect_nobody_without_them() {
     subject.now = subject.now + Options::default().election_timeout;
     let asked = subject.envelope(2, 3, later(3), request_vote(last));
     let said = bodies(&subject.settle(Input::Receive(asked)));
-    assert_eq!(said, [Body::VoteReply { granted: true }]);
+    assert_eq!(said, [vote_reply(true)]);
 }
 
 /// An entry of the leader's term proves that the log up to it is the leader's (§5.3).

@@ -6,7 +6,8 @@ use raft_core::{
 };
 
 use super::subject::{
-    Subject, append, bodies, id, latest_round, log, member, request_vote, round_of, session,
+    Subject, append, bodies, id, latest_round, log, member, pre_vote_reply, request_vote, round_of,
+    session,
 };
 
 /// Chosen so that it does not end together with a heartbeat interval.
@@ -360,7 +361,7 @@ fn a_leader_does_not_hand_over_to_silent_voters() {
 fn grants_pre_vote(subject: &mut Subject, term: u64) -> bool {
     let asked = Body::RequestPreVote { last: id(0, 0) };
     let said = bodies(&subject.receive(2, 0, session(term), asked));
-    said.contains(&Body::PreVoteReply { granted: true })
+    said.contains(&pre_vote_reply(true))
 }
 
 /// Regression: two of three disks were full. The third node won each pre-vote and no election, so terms rose without end.
@@ -476,7 +477,7 @@ fn a_member_reports_a_full_disk_to_all_others() {
     let told = |said: &[Action]| {
         let told = said.iter().filter_map(|action| match action {
             Action::Send(envelope) => match envelope.body {
-                Body::HeartbeatReply { disk, .. } => Some((envelope.to, disk)),
+                Body::DiskReport { disk } => Some((envelope.to, disk)),
                 _ => None,
             },
             _ => None,
@@ -498,13 +499,7 @@ fn a_member_reports_a_full_disk_to_all_others() {
 fn a_node_names_the_full_disks_reported_to_it() {
     let mut subject = subject(3);
     let tell = |subject: &mut Subject, disk| {
-        let body = Body::HeartbeatReply {
-            round: raft_core::Round(0),
-            received: raft_core::Index(0),
-            matched: raft_core::Index(0),
-            promised: Span(0),
-            disk,
-        };
+        let body = Body::DiskReport { disk };
         subject.receive(2, 0, raft_core::Session::default(), body);
         subject.node.status().full_disks().collect::<Vec<_>>()
     };

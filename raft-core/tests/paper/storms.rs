@@ -9,7 +9,7 @@ use raft_core::{
     SnapshotMark, SnapshotMeta, SnapshotTicket, Span, Term, TermRuns,
 };
 
-use super::subject::{Subject, command, empty, id, member};
+use super::subject::{Subject, command, empty, id, member, pre_vote_reply, vote_reply};
 
 /// Contents of a disk: all durable writes, in order.
 struct Store {
@@ -205,8 +205,8 @@ impl Storm {
     fn grant(&mut self) {
         for (from, session, body) in std::mem::take(&mut self.asked) {
             let granted = match body {
-                Body::RequestPreVote { .. } => Body::PreVoteReply { granted: true },
-                Body::RequestVote { .. } => Body::VoteReply { granted: true },
+                Body::RequestPreVote { .. } => pre_vote_reply(true),
+                Body::RequestVote { .. } => vote_reply(true),
                 _ => continue,
             };
             self.receive(from, self.subject.term(), session, granted);

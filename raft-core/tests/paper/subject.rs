@@ -334,10 +334,7 @@ impl Subject {
     /// Makes the node win the next election, with the votes of all.
     pub(crate) fn elect(&mut self) -> Vec<Action> {
         let mut actions = self.settle(Input::Campaign);
-        for granted in [
-            Body::PreVoteReply { granted: true },
-            Body::VoteReply { granted: true },
-        ] {
+        for granted in [pre_vote_reply(true), vote_reply(true)] {
             let asked: Vec<Envelope> = sent(&actions).cloned().collect();
             for question in asked {
                 if self.role() == RoleKind::Leader {
@@ -552,4 +549,14 @@ pub(crate) fn compactions(actions: &[Action]) -> Vec<EntryId> {
         _ => None,
     });
     compactions.collect()
+}
+
+pub(crate) const fn pre_vote_reply(granted: bool) -> Body {
+    let versions = None;
+    Body::PreVoteReply { granted, versions }
+}
+
+pub(crate) const fn vote_reply(granted: bool) -> Body {
+    let versions = None;
+    Body::VoteReply { granted, versions }
 }

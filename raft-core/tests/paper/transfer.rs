@@ -5,7 +5,7 @@ use raft_core::{
 };
 
 use super::group::{Group, remove};
-use super::subject::{Subject, append, id, session};
+use super::subject::{Subject, append, id, session, vote_reply};
 
 const SECOND: Span = Span(1_000_000_000);
 
@@ -290,9 +290,6 @@ fn a_leader_votes_for_its_transfer_target_despite_later_heartbeats() {
         });
         let asked = subject.envelope(2, 2, session(2), Body::RequestVote { last, cause });
         let said = subject.settle(Input::Receive(asked));
-        assert_eq!(
-            super::subject::bodies(&said),
-            [Body::VoteReply { granted: true }]
-        );
+        assert_eq!(super::subject::bodies(&said), [vote_reply(true)]);
     }
 }

@@ -1,7 +1,8 @@
 //! Read barriers end only when the state machine's store has all acknowledged commands.
 
 use raft_core::replica::{
-    Applied, Durable, Output, ReplicaImage, RequestError, Serde, StateMachine,
+    Applied, Durable, Output, ReplicaImage, RequestError, Serde, SnapshotDone, SnapshotJob,
+    StateMachine,
 };
 use raft_core::{
     Body, Bytes, EntryId, Index, Input, Lag, Options, Outcome, Quota, Rejection, RequestId, Session,
@@ -10,7 +11,7 @@ use raft_core::{
 use super::comparisons;
 use super::containment::compare;
 use super::restores::install;
-use super::subject::{LEADS, Subject, append, asked, command, id};
+use super::subject::{LEADS, Subject, append, asked, command, deferring, id};
 
 /// Counts its commands. Readers see only those that are settled.
 #[derive(Default)]
@@ -110,12 +111,16 @@ fn receive(subject: &mut Subject<Store>, last: u64) -> Ended {
 
 /// Returns a follower with room for one request, so a request that stays counted fails the next.
 fn follower(store: Store) -> Subject<Store> {
+    follower_that(false, store)
+}
+
+fn follower_that(defers: bool, store: Store) -> Subject<Store> {
     let options = Options {
         requests_max: 1,
         check_invariants: true,
         ..Options::default()
     };
-    Subject::follower(options, store)
+    Subject::follower(deferring(defers, options), store)
 }
 
 /// Returns the image of a state with five commands.
@@ -124,7 +129,7 @@ fn image() -> ReplicaImage<Serde<u64>> {
     receive(&mut other, 5);
     let outputs = other.act(|replica, at| replica.snapshot(at, RequestId(1)));
     let image = outputs.into_iter().find_map(|output| match output {
-        Output::TakeSnapshot { image, .. } => Some(image),
+        Output::Job(SnapshotJob::Take(_, image)) => Some(image),
         _ => None,
     });
     image.unwrap()
@@ -142,29 +147,28 @@ fn a_barrier_waits_for_the_entries_up_to_its_read_index() {
 
 #[test]
 fn a_barrier_waits_for_the_task_that_settles_its_entries_and_for_no_later_one() {
-    let mut subject = follower(Store::default());
-    subject.replica.defer_calls();
+    let mut subject = follower_that(true, Store::default());
     receive(&mut subject, 3);
-    let task = subject.replica.take_task().unwrap();
+    let task = subject.task.take().unwrap();
     assert_eq!(barrier(&mut subject, 2), []);
-    let outputs = subject.act(|replica, at| replica.put_back(at, task.run()));
+    let outputs = subject.act(|replica, at| replica.complete(at, task.run()));
     assert_eq!(ended(&outputs), [Ok(2)]);
 
     receive(&mut subject, 4);
-    let _later = subject.replica.take_task().unwrap();
+    let _later = subject.task.take().unwrap();
     assert_eq!(barrier(&mut subject, 3), [Ok(3)]);
 }
 
 #[test]
 fn a_barrier_waits_until_a_snapshot_is_restored_and_settled() {
-    let mut subject = follower(Store::default());
-    subject.replica.defer_calls();
+    let mut subject = follower_that(true, Store::default());
     install(&mut subject, id(1, 5));
     assert_eq!(barrier(&mut subject, 4), []);
-    let outputs = subject.act(|replica, at| replica.restored(at, id(1, 5), image()));
+    let outputs = subject
+        .act(|replica, at| replica.complete(at, SnapshotDone::Restored(id(1, 5), Ok(image()))));
     assert_eq!(ended(&outputs), []);
-    let done = subject.replica.take_task().unwrap().run();
-    let outputs = subject.act(|replica, at| replica.put_back(at, done));
+    let done = subject.task.take().unwrap().run();
+    let outputs = subject.act(|replica, at| replica.complete(at, done));
     assert_eq!(ended(&outputs), [Ok(4)]);
     assert_eq!(subject.replica.unchecked_machine().settled, 5);
 }
@@ -181,7 +185,9 @@ fn a_barrier_fails_if_its_entries_or_its_snapshot_could_not_be_settled() {
             None => receive(&mut subject, 5),
             Some(id) => {
                 install(&mut subject, id);
-                ended(&subject.act(|replica, at| replica.restored(at, id, image())))
+                ended(&subject.act(|replica, at| {
+                    replica.complete(at, SnapshotDone::Restored(id, Ok(image())))
+                }))
             }
         };
         assert_eq!(outcomes, [Err(Rejection::Halted)], "{snapshot:?}");
@@ -202,17 +208,16 @@ fn a_halt_ends_waiting_barriers_and_refuses_new_ones() {
 
 #[test]
 fn a_barrier_ends_after_the_request_timeout_and_names_a_slow_machine() {
-    let mut subject = follower(Store::default());
-    subject.replica.defer_calls();
+    let mut subject = follower_that(true, Store::default());
     receive(&mut subject, 3);
-    let task = subject.replica.take_task().unwrap();
+    let task = subject.task.take().unwrap();
     barrier(&mut subject, 3);
     let outputs = subject.act(|replica, at| replica.read_barrier(at, RequestId(2)));
     assert_eq!(ended(&outputs), [Err(Rejection::Busy(Quota::Requests))]);
 
     let outputs = subject.follow_for(Options::default().request_timeout);
     assert_eq!(ended(&outputs), [Err(Rejection::Busy(Quota::StateMachine))]);
-    let outputs = subject.act(|replica, at| replica.put_back(at, task.run()));
+    let outputs = subject.act(|replica, at| replica.complete(at, task.run()));
     assert_eq!(ended(&outputs), []);
     assert_eq!(barrier(&mut subject, 3), [Ok(3)]);
 }
@@ -235,15 +240,14 @@ fn a_barrier_behind_calls_that_return_names_the_backlog() {
         apply_bytes_max: 1,
         ..Options::default()
     };
-    let mut subject = Subject::follower(options, Store::default());
-    subject.replica.defer_calls();
+    let mut subject = Subject::follower(deferring(true, options), Store::default());
     receive(&mut subject, 1_000);
     let mut results = barrier(&mut subject, 1_000);
     while results.is_empty() {
-        let task = subject.replica.take_task().unwrap();
+        let task = subject.task.take().unwrap();
         results.extend(ended(&subject.follow_for(options.heartbeat_interval)));
         results.extend(ended(
-            &subject.act(|replica, at| replica.put_back(at, task.run())),
+            &subject.act(|replica, at| replica.complete(at, task.run())),
         ));
     }
     assert_eq!(results, [Err(Rejection::Behind(Lag::Applying))]);

@@ -12,7 +12,8 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use raft_core::replica::{
-    Image, Output, Replica, ReplicaImage, RequestError, Serde, SnapshotRefusal,
+    Image, Output, Replica, ReplicaImage, ReplicaOptions, RequestError, Serde, SnapshotDone,
+    SnapshotJob, SnapshotRefusal,
 };
 use raft_core::wal::Chunk;
 use raft_core::{
@@ -24,6 +25,7 @@ use raft_core::{
 
 use super::journal::Journal;
 use super::sizes::sized;
+use super::subject::missing;
 
 type Contents = ReplicaImage<Serde<Vec<u64>>>;
 
@@ -247,8 +249,11 @@ impl Group {
         let disk = &mut self.sites[site].disk;
         disk.boot = disk.boot.next();
         let seed = site as u128;
-        let replica =
-            Replica::new(at, self.options, disk.restored(), Journal::default(), seed).unwrap();
+        let options = ReplicaOptions {
+            compare_interval: Span(0),
+            ..self.options.into()
+        };
+        let replica = Replica::new(at, options, disk.restored(), Journal::default(), seed).unwrap();
         self.sites[site].life = Some(Life {
             replica,
             log: VecDeque::new(),
@@ -372,24 +377,23 @@ impl Group {
             return;
         };
         match job {
-            Output::TakeSnapshot { snapshot, image } => {
+            Output::Job(SnapshotJob::Take(snapshot, image)) => {
                 let contents = &image.machine().0;
                 let known = self.known.entry(snapshot.id).or_insert(contents.clone());
                 assert_eq!(known, contents, "snapshots of the same entry are equal");
                 disk.files.insert(snapshot.id, encode(&snapshot, &image));
                 self.tell(site, Input::SnapshotTaken { snapshot });
             }
-            Output::RestoreSnapshot { snapshot } => {
-                let id = snapshot.id;
+            Output::Job(SnapshotJob::Restore(id)) => {
                 let file = disk.files.get(&id).expect("a file in use is not deleted");
                 let image = decode(file);
                 self.restores += 1;
                 self.with(site, |replica, at| match image {
-                    Some((_, image)) => replica.restored(at, id, image),
-                    None => replica.restore_failed(at, id),
+                    Some((_, image)) => replica.complete(at, SnapshotDone::Restored(id, Ok(image))),
+                    None => replica.complete(at, SnapshotDone::Restored(id, Err(missing()))),
                 });
             }
-            Output::ReadChunk(read) => {
+            Output::Job(SnapshotJob::Read(read)) => {
                 let file = disk.files.get(&read.id);
                 let chunk = file.map(|file| {
                     let from = (read.offset as usize).min(file.len());
@@ -399,16 +403,20 @@ impl Group {
                         bytes: file[from..to].to_vec().into(),
                     }
                 });
-                self.with(site, |replica, at| replica.chunk_read(at, &read, chunk));
+                self.with(site, |replica, at| {
+                    replica.complete(at, SnapshotDone::Read(read, chunk.ok_or_else(missing)))
+                });
             }
-            Output::BeginReceive { id, total } => {
+            Output::Job(SnapshotJob::BeginReceive(id, total)) => {
                 let partial = disk.partial.take();
                 let same = partial.filter(|(had, of, _)| (*had, *of) == (id, total));
                 let (_, _, written) = disk.partial.insert(same.unwrap_or((id, total, vec![])));
                 let offset = written.len() as u64;
-                self.with(site, |replica, at| replica.receive_begun(at, id, offset));
+                self.with(site, |replica, at| {
+                    replica.complete(at, SnapshotDone::ReceiveBegun(id, total, Ok(offset)))
+                });
             }
-            Output::WriteChunk { id, offset, bytes } => {
+            Output::Job(SnapshotJob::Receive(id, offset, bytes)) => {
                 let Some((_, total, written)) = disk.partial.as_mut().filter(|p| p.0 == id) else {
                     return;
                 };
@@ -416,9 +424,11 @@ impl Group {
                 written.extend_from_slice(&bytes);
                 let end = written.len() as u64;
                 assert!(end <= *total);
-                self.with(site, |replica, at| replica.chunk_written(at, id, end));
+                self.with(site, |replica, at| {
+                    replica.complete(at, SnapshotDone::Received(id, Ok(end)))
+                });
             }
-            Output::FinishReceive { id } => {
+            Output::Job(SnapshotJob::FinishReceive(id)) => {
                 let partial = disk.partial.take().filter(|p| p.0 == id);
                 let file = partial.map(|(_, _, file)| file);
                 let meta = file.as_deref().and_then(decode).map(|(meta, _)| meta);
@@ -426,11 +436,13 @@ impl Group {
                     disk.files.insert(id, file);
                 }
                 self.with(site, |replica, at| match meta {
-                    Some(meta) => replica.received(at, meta),
-                    None => replica.receive_failed(at, id),
+                    Some(meta) => {
+                        replica.complete(at, SnapshotDone::ReceivedAll(meta.id, Ok(meta)))
+                    }
+                    None => replica.complete(at, SnapshotDone::Received(id, Err(missing()))),
                 });
             }
-            Output::RetainSnapshots { keep } => {
+            Output::Job(SnapshotJob::Retain(keep)) => {
                 disk.files.retain(|id, _| keep.contains(id));
                 assert!(
                     disk.snapshot
@@ -439,11 +451,7 @@ impl Group {
                     "the snapshot that the log needs is kept"
                 );
             }
-            Output::Action(_)
-            | Output::Reply { .. }
-            | Output::Done { .. }
-            | Output::Registered { .. }
-            | Output::Snapshot { .. } => unreachable!(),
+            other => unreachable!("{other:?}"),
         }
     }
 

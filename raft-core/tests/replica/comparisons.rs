@@ -2,19 +2,25 @@
 
 use core::sync::atomic::{AtomicU64, Ordering};
 
-use raft_core::replica::{Applied, Durable, Replica, Serde, StateHash, StateMachine};
+use raft_core::replica::{
+    Applied, Durable, Replica, ReplicaOptions, Serde, Setting, SnapshotDone, StateHash,
+    StateMachine,
+};
 use raft_core::{
     Body, Bytes, ClusterId, Configuration, Entry, Identity, Index, Input, Options, Payload,
     Rejection, Restored, Session, Span, Time,
 };
 
 use super::journal::Journal;
-use super::subject::{LEADS, Subject, append, command, id, member, sent};
+use super::subject::{LEADS, Subject, append, command, deferring, id, member, sent};
 
 pub(super) fn follower() -> Subject<Journal> {
-    let mut subject = Subject::follower(Options::default(), Journal::default());
-    subject.replica.compare_states(Span(1_000_000_000));
-    subject
+    follower_with(ReplicaOptions::default())
+}
+
+pub(super) fn follower_with(mut options: ReplicaOptions) -> Subject<Journal> {
+    options.compare_interval = Span::from_secs(1);
+    Subject::follower(options, Journal::default())
 }
 
 /// Receives committed entries up to `last` from the leader.
@@ -22,18 +28,7 @@ pub(super) fn receive(subject: &mut Subject<Journal>, last: u64) {
     let previous = subject.replica.status().last;
     let entries = (previous.index.0 + 1..=last).map(command).collect();
     subject.receive(2, LEADS, append(previous, last, entries));
-    run_tasks(subject);
-}
-
-fn run_tasks(subject: &mut Subject<Journal>) {
-    while let Some(task) = subject
-        .replica
-        .has_calls()
-        .then(|| subject.replica.take_task())
-    {
-        let done = task.unwrap().run();
-        subject.act(|replica, at| replica.put_back(at, done));
-    }
+    subject.run_tasks();
 }
 
 fn compare(subject: &mut Subject<Journal>, index: u64) {
@@ -42,7 +37,7 @@ fn compare(subject: &mut Subject<Journal>, index: u64) {
 }
 
 fn hash(subject: &mut Subject<Journal>) -> Option<StateHash> {
-    subject.replica.take_frozen().map(|state| state.hash())
+    subject.frozen.take().map(|state| state.hash())
 }
 
 /// Otherwise, replicas that apply the same entries in other batches would seem to differ.
@@ -57,10 +52,7 @@ fn a_state_is_compared_exactly_after_the_named_entry() {
     assert!(expected.is_some());
     for defers in [false, true] {
         for (before, last) in [(0, 4), (0, 9), (3, 9), (4, 9)] {
-            let mut subject = follower();
-            if defers {
-                subject.replica.defer_calls();
-            }
+            let mut subject = follower_with(deferring(defers, Options::default()));
             if before > 0 {
                 receive(&mut subject, before);
             }
@@ -81,19 +73,16 @@ fn a_state_is_compared_exactly_after_the_named_entry() {
 fn idle_time_before_a_comparison_does_not_count_as_a_call() {
     static NOW: AtomicU64 = AtomicU64::new(0);
     for defers in [false, true] {
-        let mut subject = follower();
-        if defers {
-            subject.replica.defer_calls();
-        }
-        subject
-            .replica
-            .time_calls(|| Time(NOW.load(Ordering::Relaxed)));
+        let mut subject = follower_with(ReplicaOptions {
+            clock: Some(|| Time(NOW.load(Ordering::Relaxed))),
+            ..deferring(defers, Options::default())
+        });
         receive(&mut subject, 3);
         NOW.fetch_add(19_000, Ordering::Relaxed);
         compare(&mut subject, 3);
-        run_tasks(&mut subject);
+        subject.run_tasks();
         assert!(hash(&mut subject).is_some());
-        let mut calls = subject.replica.machine_calls().iter();
+        let mut calls = subject.replica.diagnostics().machine_calls.iter();
         assert!(calls.all(|(_, calls)| calls.took == Span(0)), "{defers}");
     }
 }
@@ -119,7 +108,7 @@ fn only_the_leader_requests_hashes_but_all_members_receive_them() {
     assert_eq!(hash(&mut subject), None);
     compare(&mut subject, 5);
     let own = hash(&mut subject).unwrap();
-    let sent = sent(&subject.act(|replica, at| replica.hashed(at, own)));
+    let sent = sent(&subject.act(|replica, at| replica.complete(at, SnapshotDone::Hashed(own))));
     let hashes = sent.iter().filter_map(|(to, _, body)| match body {
         Body::StateHash { index, hash, .. } => Some((*to, *index, *hash)),
         _ => None,
@@ -129,7 +118,7 @@ fn only_the_leader_requests_hashes_but_all_members_receive_them() {
         panic!("expected a hash for each other member, found {sent:?}");
     };
     assert_eq!((first, second, one), (index, index, other));
-    assert_eq!(subject.replica.compared(), None);
+    assert_eq!(subject.replica.diagnostics().compared, None);
     let (encoding, hash) = (1, one);
     for (encoding, equal) in [(2, None), (encoding, Some(index))] {
         let body = Body::StateHash {
@@ -138,15 +127,19 @@ fn only_the_leader_requests_hashes_but_all_members_receive_them() {
             hash,
         };
         subject.receive(3, Session::default(), body);
-        assert_eq!(subject.replica.compared(), equal, "encoding {encoding}");
+        assert_eq!(
+            subject.replica.diagnostics().compared,
+            equal,
+            "encoding {encoding}"
+        );
     }
-    assert_eq!(subject.replica.divergence(), None);
+    assert_eq!(subject.replica.diagnostics().divergence, None);
 }
 
 #[test]
 fn a_leader_begins_a_comparison_after_each_interval() {
     let mut subject = Subject::leader(Options::default(), Journal::default());
-    subject.replica.compare_states(Span(1_000_000_000));
+    subject.set(Setting::CompareInterval(Span(1_000_000_000)));
     let begun = subject.now;
     let mut asked = Vec::new();
     while asked.len() < 6 {
@@ -160,7 +153,7 @@ fn a_leader_begins_a_comparison_after_each_interval() {
             });
         asked.extend(found);
         if let Some(own) = hash(&mut subject) {
-            subject.act(|replica, at| replica.hashed(at, own));
+            subject.act(|replica, at| replica.complete(at, SnapshotDone::Hashed(own)));
         }
     }
     assert_eq!(asked, [(2, 1), (3, 1), (2, 2), (3, 2), (2, 3), (3, 3)]);
@@ -222,13 +215,13 @@ impl StateMachine for Transactions {
 #[test]
 fn a_state_is_settled_before_it_is_compared() {
     let mut subject = Subject::follower(Options::default(), Transactions::default());
-    subject.replica.compare_states(Span(1_000_000_000));
+    subject.set(Setting::CompareInterval(Span(1_000_000_000)));
     let index = id(1, 4).index;
     subject.receive(2, Session::default(), Body::CompareStates { index });
     let previous = subject.replica.status().last;
     let entries = (previous.index.0 + 1..=9).map(command).collect();
     subject.receive(2, LEADS, append(previous, 9, entries));
-    assert!(subject.replica.take_frozen().is_some());
+    assert!(subject.frozen.take().is_some());
 }
 
 /// A restart forgets the verdict, and may restore the wrong state from a snapshot.
@@ -242,7 +235,8 @@ fn a_replica_that_is_reminded_of_a_verdict_is_wrong_until_it_is_found_equal() {
     assert!(matches!(said[..], [(2, _, Body::CompareStates { .. })]));
     compare(&mut subject, 5);
     let own = hash(&mut subject).unwrap();
-    let (.., equal) = sent(&subject.act(|replica, at| replica.hashed(at, own))).remove(0);
+    let (.., equal) =
+        sent(&subject.act(|replica, at| replica.complete(at, SnapshotDone::Hashed(own)))).remove(0);
     assert!(subject.replica.is_wrong());
     subject.receive(2, Session::default(), equal);
     assert!(!subject.replica.is_wrong());
@@ -267,7 +261,7 @@ fn a_new_member_ignores_hashes_that_arrive_before_it_hears_its_leader() {
         0,
     )
     .unwrap();
-    subject.replica.compare_states(Span(1_000_000_000));
+    subject.set(Setting::CompareInterval(Span(1_000_000_000)));
     subject.tell(Input::Tick);
     let body = Body::StateHash {
         index: Index(5),
@@ -285,7 +279,8 @@ fn a_divergence_ends_when_the_member_with_the_other_state_is_removed() {
     receive(&mut subject, 5);
     compare(&mut subject, 5);
     let own = hash(&mut subject).unwrap();
-    let (.., equal) = sent(&subject.act(|replica, at| replica.hashed(at, own))).remove(0);
+    let (.., equal) =
+        sent(&subject.act(|replica, at| replica.complete(at, SnapshotDone::Hashed(own)))).remove(0);
     subject.receive(2, Session::default(), equal);
     let other = Body::StateHash {
         index: Index(5),
@@ -293,14 +288,17 @@ fn a_divergence_ends_when_the_member_with_the_other_state_is_removed() {
         hash: 7,
     };
     subject.receive(3, Session::default(), other);
-    assert_eq!(subject.replica.divergence().unwrap().differ, [member(3)]);
+    assert_eq!(
+        subject.replica.diagnostics().divergence.unwrap().differ,
+        [member(3)]
+    );
 
     let removal = Entry {
         id: id(1, 6),
         payload: Payload::Configuration(Configuration::of_voters([1, 2].map(member)).into()),
     };
     subject.receive(2, LEADS, append(id(1, 5), 6, vec![removal]));
-    assert_eq!(subject.replica.divergence(), None);
+    assert_eq!(subject.replica.diagnostics().divergence, None);
 }
 
 /// A driver that did not ask `is_wrong` first passed on the answers of a diverged state.

@@ -1,6 +1,6 @@
 //! A state that is known to be wrong reaches nobody.
 
-use raft_core::replica::{Output, Serde};
+use raft_core::replica::{Output, Serde, Setting, SnapshotDone, SnapshotJob};
 use raft_core::{
     Action, Body, Boot, Bytes, ClusterId, Configuration, Entry, Index, Input, Options, Payload,
     RequestId, Session, Span, StorageId, Term,
@@ -8,7 +8,7 @@ use raft_core::{
 
 use super::comparisons::{follower, receive};
 use super::journal::Journal;
-use super::subject::{FETCHES, LEADS, Subject, append, id, member, sent, taken};
+use super::subject::{FETCHES, LEADS, Subject, append, deferring, id, member, sent, taken};
 
 const SECOND: Span = Span(1_000_000_000);
 
@@ -20,8 +20,8 @@ pub(super) fn compare<const PEERS: usize>(
 ) -> Vec<Output<Journal>> {
     let index = Index(index);
     subject.receive(2, Session::default(), Body::CompareStates { index });
-    let own = subject.replica.take_frozen().unwrap().hash();
-    let said = sent(&subject.act(|replica, at| replica.hashed(at, own)));
+    let own = subject.frozen.take().unwrap().hash();
+    let said = sent(&subject.act(|replica, at| replica.complete(at, SnapshotDone::Hashed(own))));
     let own = said.iter().find_map(|(.., body)| match body {
         Body::StateHash { hash, .. } => Some(*hash),
         _ => None,
@@ -57,7 +57,7 @@ fn a_snapshot_of_a_wrong_state_that_is_finished_late_is_not_served() {
     };
     let outputs = subject.receive(3, FETCHES, question);
     let served = outputs.iter().find_map(|output| match output {
-        Output::ReadChunk(read) => Some(read.id),
+        Output::Job(SnapshotJob::Read(read)) => Some(read.id),
         _ => None,
     });
     assert_ne!(served, Some(id(1, 5)), "the state after entry 5 was wrong");
@@ -68,7 +68,10 @@ fn no_snapshot_is_fetched_from_a_node_that_is_known_to_be_wrong() {
     let mut subject = follower();
     receive(&mut subject, 5);
     compare(&mut subject, 5, [0, 1]);
-    assert_eq!(subject.replica.divergence().unwrap().differ, [member(3)]);
+    assert_eq!(
+        subject.replica.diagnostics().divergence.unwrap().differ,
+        [member(3)]
+    );
     let (id, source) = (id(1, 9), member(3));
     let said = sent(&subject.receive(2, LEADS, Body::InstallSnapshot { id, source }));
     let mut requests = said
@@ -83,8 +86,9 @@ fn no_snapshot_is_fetched_from_a_node_that_is_known_to_be_wrong() {
         bytes: Bytes::from_static(b"part"),
     };
     subject.receive_of(Boot(2), 3, *session, part);
-    let outputs = subject.act(|replica, at| replica.receive_begun(at, id, 0));
-    let writes = |output: &Output<Journal>| matches!(output, Output::WriteChunk { .. });
+    let outputs =
+        subject.act(|replica, at| replica.complete(at, SnapshotDone::ReceiveBegun(id, 4, Ok(0))));
+    let writes = |output: &Output<Journal>| matches!(output, Output::Job(SnapshotJob::Receive(..)));
     assert!(
         !outputs.iter().any(writes),
         "the snapshot of node 3 is stored"
@@ -137,16 +141,15 @@ fn a_verdict_outlasts_solo() {
 
 #[test]
 fn a_held_command_that_was_computed_from_a_wrong_state_is_not_appended() {
-    let mut subject = Subject::leader(Options::default(), Journal::default());
-    subject.replica.compare_states(SECOND);
-    subject.replica.defer_calls();
+    let mut subject = Subject::leader(deferring(true, Options::default()), Journal::default());
+    subject.set(Setting::CompareInterval(SECOND));
     subject.write(3);
-    let done = subject.replica.take_task().unwrap().run();
+    let done = subject.task.take().unwrap().run();
     subject.act(|replica, at| replica.propose_in_term(at, RequestId(4), Term(1), &Serde(4)));
     subject.receive(2, Session::default(), Body::StateWrong { index: Index(1) });
     assert!(subject.replica.is_wrong());
     let last = subject.replica.status().last;
-    subject.act(|replica, at| replica.put_back(at, done));
+    subject.act(|replica, at| replica.complete(at, done));
     assert_eq!(
         subject.replica.status().last,
         last,
@@ -203,7 +206,12 @@ fn a_divergence_names_all_members_that_differ_from_the_majority() {
     subject.receive(2, LEADS, append(id(1, 5), 6, vec![addition]));
     compare(&mut subject, 6, [0, 1, 2]);
     assert_eq!(
-        subject.replica.divergence().unwrap().to_string(),
+        subject
+            .replica
+            .diagnostics()
+            .divergence
+            .unwrap()
+            .to_string(),
         "after entry 6, the states of nodes 3 and 4 differ from that of nodes 1 and 2"
     );
 }
@@ -218,7 +226,10 @@ fn a_later_comparison_has_its_own_wait_for_missing_hashes() {
     receive(&mut subject, 9);
     compare(&mut subject, 9, [1]);
     subject.follow_for(Span::from_millis(499));
-    assert_eq!(subject.replica.divergence(), None);
+    assert_eq!(subject.replica.diagnostics().divergence, None);
     subject.follow_for(Span::from_millis(1));
-    assert_eq!(subject.replica.divergence().unwrap().index, Index(9));
+    assert_eq!(
+        subject.replica.diagnostics().divergence.unwrap().index,
+        Index(9)
+    );
 }

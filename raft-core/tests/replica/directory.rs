@@ -1,6 +1,6 @@
 //! The exchange of the addresses at which members serve clients.
 
-use raft_core::replica::Output;
+use raft_core::replica::{Notice, Output, ReplicaInput};
 use raft_core::{
     ADDRESS_BYTES_MAX, Body, Boot, Configuration, Entry, Input, Options, Payload, Session, Span,
 };
@@ -8,11 +8,22 @@ use raft_core::{
 use super::journal::Journal;
 use super::subject::{LEADS, Subject, append, id, member, sent};
 
+/// The boot of the subject.
+const BOOT: Boot = Boot(1);
 const NOBODY: [u64; 0] = [];
 
+/// Returns a question of the subject's boot, or the reply to one.
 fn message(address: &str, is_reply: bool) -> Body {
+    message_for(BOOT, address, is_reply)
+}
+
+fn message_for(asker: Boot, address: &str, is_reply: bool) -> Body {
     let address = address.to_string();
-    Body::ClientAddress { address, is_reply }
+    Body::ClientAddress {
+        address,
+        is_reply,
+        asker,
+    }
 }
 
 /// Returns the nodes that are asked, and the session of the questions.
@@ -26,7 +37,8 @@ fn questions(outputs: &[Output<Journal>]) -> (Vec<u64>, Session) {
 /// Returns a follower that has asked nodes 2 and 3, and the session of its questions.
 fn asking() -> (Subject<Journal>, Session) {
     let mut subject = Subject::follower(Options::default(), Journal::default());
-    let outputs = subject.act(|replica, at| replica.advertise(at, "one".into()));
+    let outputs =
+        subject.act(|replica, at| replica.report(at, ReplicaInput::ClientAddress("one".into())));
     let (asked, session) = questions(&outputs);
     assert_eq!(asked, [2, 3]);
     (subject, session)
@@ -48,8 +60,13 @@ fn asked_within(subject: &mut Subject<Journal>, timeouts: u64) -> Vec<u64> {
 }
 
 fn directory(subject: &mut Subject<Journal>) -> Option<String> {
-    let members = subject.replica.take_directory()?.into_iter();
+    let Output::Notice(Notice::DirectoryChanged(members)) =
+        subject.reports.drain(..).next_back()?
+    else {
+        panic!("expected the directory");
+    };
     let members = members
+        .into_iter()
         .map(|(member, address)| format!("{}={}", member.node, address.as_deref().unwrap_or("?")));
     Some(members.collect::<Vec<_>>().join(" "))
 }
@@ -88,13 +105,10 @@ fn nothing_is_sent_or_reported_once_all_addresses_are_known() {
 
 #[test]
 fn a_question_tells_the_new_address_and_gets_a_reply() {
-    let (mut subject, _) = informed();
-    let session = Session {
-        counter: 2,
-        ..Session::default()
-    };
-    let outputs = subject.receive_of(Boot(2), 3, session, message("moved", false));
-    assert_eq!(sent(&outputs), [(3, session, message("one", true))]);
+    let (mut subject, session) = informed();
+    let outputs = subject.receive_of(Boot(2), 3, session, message_for(Boot(2), "moved", false));
+    let reply = message_for(Boot(2), "one", true);
+    assert_eq!(sent(&outputs), [(3, session, reply)]);
     assert_eq!(directory(&mut subject).unwrap(), "1=one 2=two 3=moved");
 }
 
@@ -102,11 +116,7 @@ fn a_question_tells_the_new_address_and_gets_a_reply() {
 #[test]
 fn a_member_is_asked_until_it_has_the_address_of_this_boot() {
     let (mut subject, session) = asking();
-    let earlier = Session {
-        counter: session.counter.wrapping_sub(1),
-        ..session
-    };
-    subject.receive(2, earlier, message("two", true));
+    subject.receive(2, session, message_for(Boot(0), "two", true));
     subject.receive(3, session, message("three", false));
     assert_eq!(directory(&mut subject).unwrap(), "1=one 2=two 3=three");
     assert_eq!(asked_within(&mut subject, 1), [2, 3]);

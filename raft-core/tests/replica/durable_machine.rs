@@ -7,7 +7,7 @@
 
 use raft_core::replica::{
     Applied, ClientSession, Command, Durable, Image, Output, Replica, ReplicatedRequest, Sequence,
-    Serde, Serial, SessionId, Sessions, StateMachine,
+    Serde, Serial, SessionId, Sessions, SnapshotJob, StateMachine,
 };
 use raft_core::{
     Action, Bytes, ClusterId, Configuration, Entry, EntryId, Event, GroupId, HardState, Identity,
@@ -233,7 +233,8 @@ fn a_snapshot_is_restored_only_if_the_machine_is_behind_it() {
         let mut replica = Replica::new(Time(0), Options::default(), store, machine, 0).unwrap();
         let mut outputs = Vec::new();
         replica.drain(&mut outputs);
-        let restores = |output: &Output<Sum>| matches!(output, Output::RestoreSnapshot { .. });
+        let restores =
+            |output: &Output<Sum>| matches!(output, Output::Job(SnapshotJob::Restore(_)));
         assert_eq!(outputs.iter().any(restores), becomes, "{applied}");
         if !becomes {
             run(&mut replica, vec![Input::Campaign]);
@@ -383,7 +384,7 @@ fn drain(replica: &mut Replica<Sum>, taken: &mut Vec<EntryId>) -> Option<ReadTic
     let mut ticket = None;
     for output in outputs {
         match output {
-            Output::TakeSnapshot { snapshot, .. } => taken.push(snapshot.id),
+            Output::Job(SnapshotJob::Take(snapshot, _)) => taken.push(snapshot.id),
             Output::Action(Action::ReadLog(read)) => ticket = Some(read.ticket),
             _ => {}
         }

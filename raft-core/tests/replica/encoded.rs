@@ -2,13 +2,14 @@
 
 use raft_core::replica::{
     Applied, Command, CommandError, Output, Replica, ReplicatedRequest, RequestError,
-    SESSION_WINDOW, Sequence, Serde, Serial, StateMachine, Task, command_of,
+    SESSION_WINDOW, Sequence, Serde, Serial, StateMachine, command_of,
 };
 use raft_core::{
-    Action, Body, Bytes, Event, ForwardOutcome, Input, Options, Payload, RequestId, Term, Time,
+    Action, Body, Boot, Bytes, Event, ForwardOutcome, Input, Options, Payload, RequestId, Term,
+    Time,
 };
 
-use super::subject::{Subject, id, proposals_session, replies, sent};
+use super::subject::{Subject, deferring, id, proposals_session, replies, sent};
 
 /// A command of one byte. It ignores what follows, so its encoding can differ from the bytes that it came from.
 struct First(u8);
@@ -102,26 +103,12 @@ fn propose(
     is_held: bool,
     submit: impl FnOnce(&mut Replica<Machine>, Time),
 ) -> Vec<Output<Machine>> {
-    let mut subject = Subject::leader(holding(), Machine);
-    subject.replica.contain_panics();
-    if is_held {
-        subject.replica.defer_calls();
-    }
+    let mut subject = Subject::leader(deferring(is_held, holding()), Machine);
     subject.act(|replica, at| replica.register(at, RequestId(1)));
-    let mut task = due(&mut subject);
-    assert_eq!(task.is_some(), is_held);
+    assert_eq!(subject.task.is_some(), is_held);
     let mut outputs = subject.act(submit);
-    while let Some(running) = task {
-        outputs.extend(subject.act(|replica, at| replica.put_back(at, running.run())));
-        task = due(&mut subject);
-    }
+    outputs.extend(subject.run_tasks());
     outputs
-}
-
-/// Begins the calls of the state machine that are due, if any.
-fn due(subject: &mut Subject<Machine>) -> Option<Task<Machine>> {
-    let replica = &mut subject.replica;
-    replica.has_calls().then(|| replica.take_task().unwrap())
 }
 
 /// Returns the commands that are written to the log.
@@ -294,7 +281,6 @@ fn forward(
 #[test]
 fn a_leader_appends_no_forwarded_request_at_which_a_member_would_halt() {
     let mut subject = Subject::leader(holding(), Machine);
-    subject.replica.contain_panics();
     for (counter, (command, _)) in (1..).zip(harmful_requests()) {
         let outcomes = forward(&mut subject, counter, &[plain(ORDINARY), command]);
         assert_eq!(
@@ -308,13 +294,13 @@ fn a_leader_appends_no_forwarded_request_at_which_a_member_would_halt() {
 #[test]
 fn a_committed_agreement_admits_forwarded_commands_but_no_copy_of_a_refused_one() {
     let mut subject = Subject::leader_without_agreement(Machine);
-    subject.replica.defer_calls();
     let commands = [plain(OF_VERSION_1)];
     assert_eq!(
         forward(&mut subject, 1, &commands),
         [ForwardOutcome::CommandUnknown]
     );
 
+    subject.stalls = true;
     let outputs = subject.act(|replica, at| replica.agree_version(at, RequestId(1), 1));
     let versions = subject.replica.known_versions();
     for (node, session, body) in sent(&outputs) {
@@ -322,8 +308,22 @@ fn a_committed_agreement_admits_forwarded_commands_but_no_copy_of_a_refused_one(
             subject.receive(node, session, Body::KnownVersions { versions });
         }
     }
-    assert_eq!(subject.replica.agreed_version(), 0, "it is not applied yet");
-    assert_eq!(forward(&mut subject, 1, &commands), []);
+
+    // The agreement commits, and both messages arrive before the drain that applies it.
+    let copy = Body::ForwardProposals {
+        commands: commands.to_vec(),
+    };
+    let copy = Subject::<Machine>::message(Boot(1), 2, proposals_session(1), copy);
+    for input in [subject.written.take().unwrap(), copy] {
+        let at = subject.now;
+        subject.replica.handle(Event { at, input });
+    }
+    assert_eq!(
+        subject.replica.agreed_versions().commands,
+        0,
+        "it is not applied yet"
+    );
+    assert_eq!(subject.replica.status().last, id(1, 3));
     assert_eq!(
         forward(&mut subject, 2, &commands),
         [ForwardOutcome::Appended(id(1, 4).index)]

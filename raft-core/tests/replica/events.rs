@@ -2,15 +2,18 @@
 
 use raft_core::replica::{
     Applied, Batch, Command, Described, Durable, Emitted, EventLog, Filter, Interface, Outbox,
-    Output, Position, Serde, Simple, StateMachine, WatchRefusal,
+    Output, Position, Serde, Setting, Simple, SnapshotDone, SnapshotJob, StateMachine,
+    WatchRefusal,
 };
 use raft_core::{
-    Body, Bytes, ClusterId, GroupId, Index, Input, Options, Outcome, RequestId, Session, Span,
-    StorageId,
+    Body, Bytes, ClusterId, Consistency, GroupId, Index, Input, Options, Outcome, RequestId,
+    Session, Span, StorageId,
 };
 
 use super::journal::Journal;
-use super::subject::{LEADS, Subject, append, asked, command, id, member, replies, sent};
+use super::subject::{
+    LEADS, Subject, append, asked, command, deferring, id, member, replies, sent,
+};
 
 /// The command after which [`Beacon`] reports an error.
 const FAILS: u64 = 13;
@@ -267,7 +270,7 @@ fn a_replica_keeps_exactly_the_latest_events_within_its_budget() {
         (6 * EVENT_BYTES, after(0), 6),
     ] {
         let mut subject = follower();
-        subject.replica.keep_events(bytes_max);
+        subject.set(Setting::EventBytes(bytes_max));
         receive(&mut subject, 6, 6);
         let log = subject.replica.event_log().unwrap();
         assert_eq!((log.start(), log.bytes()), (start, kept * EVENT_BYTES));
@@ -294,7 +297,7 @@ fn a_restore_drops_earlier_events_and_its_own() {
     receive(&mut source, 6, 6);
     let outputs = source.act(|replica, at| replica.snapshot(at, RequestId(1)));
     let taken = outputs.into_iter().find_map(|output| match output {
-        Output::TakeSnapshot { snapshot, image } => Some((snapshot, image)),
+        Output::Job(SnapshotJob::Take(snapshot, image)) => Some((snapshot, image)),
         _ => None,
     });
     let (snapshot, image) = taken.unwrap();
@@ -310,10 +313,12 @@ fn a_restore_drops_earlier_events_and_its_own() {
         bytes: Bytes::from_static(b"part"),
     };
     subject.receive(3, exchange, part);
-    subject.act(|replica, at| replica.receive_begun(at, id, 0));
-    subject.act(|replica, at| replica.chunk_written(at, id, 4));
-    subject.act(|replica, at| replica.received(at, snapshot));
-    subject.act(|replica, at| replica.restored(at, id, image));
+    subject.act(|replica, at| replica.complete(at, SnapshotDone::ReceiveBegun(id, 4, Ok(0))));
+    subject.act(|replica, at| replica.complete(at, SnapshotDone::Received(id, Ok(4))));
+    subject.act(|replica, at| {
+        replica.complete(at, SnapshotDone::ReceivedAll(snapshot.id, Ok(snapshot)))
+    });
+    subject.act(|replica, at| replica.complete(at, SnapshotDone::Restored(id, Ok(image))));
     receive(&mut subject, 7, 7);
     assert_eq!(subject.replica.unchecked_machine().commands, 7);
     assert_eq!(places(&subject, after(2)), behind(after(2), after(6)));
@@ -336,15 +341,15 @@ fn events_from_settle_are_dropped() {
 #[test]
 fn events_of_a_wrong_state_are_never_served() {
     let mut subject = follower();
-    subject.replica.compare_states(Span(1_000_000_000));
+    subject.set(Setting::CompareInterval(Span(1_000_000_000)));
     receive(&mut subject, 2, 2);
     subject.receive(3, Session::default(), Body::StateWrong { index: Index(2) });
     receive(&mut subject, 5, 5);
     assert_eq!(places(&subject, after(0)), Err(WatchRefusal::WrongState));
     let index = Index(5);
     subject.receive(2, Session::default(), Body::CompareStates { index });
-    let own = subject.replica.take_frozen().unwrap().hash();
-    let said = sent(&subject.act(|replica, at| replica.hashed(at, own)));
+    let own = subject.frozen.take().unwrap().hash();
+    let said = sent(&subject.act(|replica, at| replica.complete(at, SnapshotDone::Hashed(own))));
     subject.receive(2, Session::default(), said[0].2.clone());
     receive(&mut subject, 7, 7);
     assert_eq!(places(&subject, after(2)), behind(after(2), after(5)));
@@ -413,11 +418,16 @@ fn a_machine_without_an_outbox_is_named_as_the_cause() {
     assert_eq!(answer, Err(WatchRefusal::NoEvents));
 }
 
+const READ: Input = Input::Read {
+    request: RequestId(1),
+    consistency: Consistency::Linearizable,
+};
+
 #[test]
 fn a_read_index_covers_acknowledged_commands() {
     let mut subject = Subject::leader(Options::default(), Journal::default());
     subject.write(7);
-    let outputs = subject.act(|replica, at| replica.read_index(at, RequestId(1)));
+    let outputs = subject.tell(READ);
     let done = outputs.iter().filter_map(|output| match output {
         Output::Done { request, outcome } => Some((request.0, *outcome)),
         _ => None,
@@ -429,7 +439,7 @@ fn a_read_index_covers_acknowledged_commands() {
 #[test]
 fn a_read_index_without_a_leader_fails_with_a_reply() {
     let mut subject = Subject::follower(Options::default(), Journal::default());
-    subject.act(|replica, at| replica.read_index(at, RequestId(1)));
+    subject.tell(READ);
     subject.now = subject.now + Options::default().request_timeout;
     let outputs = subject.tell(Input::Tick);
     assert!(matches!(replies(&outputs)[..], [(1, Err(_))]));
@@ -456,10 +466,8 @@ fn positions_of_queries_last_until_the_next_drain() {
 #[test]
 fn a_query_within_a_batch_has_the_position_of_its_own_state() {
     for defers in [false, true] {
-        let mut subject = follower();
-        if defers {
-            subject.replica.defer_calls();
-        }
+        let mut subject =
+            Subject::follower(deferring(defers, Options::default()), Beacon::default());
         receive(&mut subject, 5, 0);
         let outputs = subject.act(|replica, at| replica.query(at, RequestId(1), ()));
         let exchange = asked(&outputs, |body| matches!(body, Body::ForwardRead { .. }));
@@ -474,9 +482,9 @@ fn a_query_within_a_batch_has_the_position_of_its_own_state() {
         subject.stalls = true;
         let mut outputs = subject.receive(2, LEADS, append(id(1, 5), 5, Vec::new()));
         if defers {
-            let done = subject.replica.take_task().unwrap().run();
+            let done = subject.task.take().unwrap().run();
             assert_eq!(places(&subject, after(0)), Ok(vec![]));
-            outputs = subject.act(|replica, at| replica.put_back(at, done));
+            outputs = subject.act(|replica, at| replica.complete(at, done));
         }
         let [(1, Ok(seen @ 2..5))] = replies(&outputs)[..] else {
             panic!("expected a reply from within the batch, found {outputs:?}");

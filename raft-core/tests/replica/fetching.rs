@@ -1,13 +1,13 @@
 //! A follower that fetches a snapshot from the source that its leader names.
 
-use raft_core::replica::{Output, Replica};
+use raft_core::replica::{Output, Replica, SnapshotDone, SnapshotJob};
 use raft_core::{
     Body, Boot, Bytes, ClusterId, Configuration, EntryId, Index, Input, Options, RequestId,
     Session, SnapshotMeta, StorageId, Time,
 };
 
 use super::journal::Journal;
-use super::subject::{LEADS, Subject, append, command, id, member, sent, taken};
+use super::subject::{LEADS, Subject, append, command, id, member, missing, sent, taken};
 
 /// The snapshot that the leader offers.
 const OFFERED: EntryId = id(1, 3);
@@ -45,6 +45,14 @@ fn fetches(outputs: &[Output<Journal>]) -> Vec<(u64, Session, Option<EntryId>, u
             assert_eq!(at_least, OFFERED.index, "an older one would not help");
             Some((to, session, id, offset))
         }
+        Body::SnapshotProgress {
+            id,
+            at_least,
+            received_bytes,
+        } => {
+            assert_eq!(at_least, OFFERED.index);
+            Some((to, session, Some(id), received_bytes))
+        }
         _ => None,
     });
     asked.collect()
@@ -81,7 +89,9 @@ fn store(outputs: &[Output<Journal>]) -> Vec<String> {
     let jobs = outputs.iter().filter(|output| {
         matches!(
             output,
-            Output::BeginReceive { .. } | Output::WriteChunk { .. } | Output::FinishReceive { .. }
+            Output::Job(SnapshotJob::BeginReceive(..))
+                | Output::Job(SnapshotJob::Receive(..))
+                | Output::Job(SnapshotJob::FinishReceive(_))
         )
     });
     jobs.map(|job| format!("{job:?}")).collect()
@@ -92,7 +102,7 @@ fn begins() -> String {
 }
 
 fn begun(replica: &mut Replica<Journal>, at: Time) {
-    replica.receive_begun(at, OFFERED, 0);
+    replica.complete(at, SnapshotDone::ReceiveBegun(OFFERED, 8, Ok(0)));
 }
 
 /// Returns a follower that has received the first half from node 3, and the session.
@@ -143,7 +153,9 @@ fn a_part_sent_before_a_restart_of_its_source_is_used() {
 fn completing_an_older_snapshot_does_not_stop_the_current_transfer() {
     let mut subject = follower();
     let exchange = asking(&mut subject);
-    subject.act(|replica, at| replica.received(at, whole(id(1, 2))));
+    subject.act(|replica, at| {
+        replica.complete(at, SnapshotDone::ReceivedAll(id(1, 2), Ok(whole(id(1, 2)))))
+    });
     let outputs = subject.receive(3, exchange, part(0));
     assert_eq!(store(&outputs), [begins()]);
 }
@@ -152,7 +164,7 @@ fn completing_an_older_snapshot_does_not_stop_the_current_transfer() {
 #[test]
 fn a_node_that_continues_alone_ends_its_transfers() {
     let (mut subject, _) = receiving();
-    assert!(subject.replica.receiving().is_some());
+    assert!(subject.replica.diagnostics().receiving.is_some());
     subject.tell(Input::Solo {
         request: RequestId(1),
         expect: ClusterId(1),
@@ -160,7 +172,7 @@ fn a_node_that_continues_alone_ends_its_transfers() {
         store: StorageId(9),
         term_min: raft_core::Term(0),
     });
-    assert_eq!(subject.replica.receiving(), None);
+    assert_eq!(subject.replica.diagnostics().receiving, None);
 }
 
 #[test]
@@ -244,7 +256,8 @@ fn a_source_that_lost_the_snapshot_is_asked_for_another() {
 #[test]
 fn a_transfer_starts_again_after_a_failed_write() {
     let (mut subject, exchange) = receiving();
-    let other = subject.act(|replica, at| replica.receive_failed(at, id(1, 9)));
+    let other = subject
+        .act(|replica, at| replica.complete(at, SnapshotDone::Received(id(1, 9), Err(missing()))));
     assert_eq!(questions(&other), []);
     let outputs = subject.receive(3, exchange, part(4));
     assert_eq!(
@@ -252,7 +265,11 @@ fn a_transfer_starts_again_after_a_failed_write() {
         1,
         "the failure of another snapshot does not count"
     );
-    subject.act(|replica, at| replica.receive_failed(at, OFFERED));
+    subject
+        .act(|replica, at| replica.complete(at, SnapshotDone::Received(OFFERED, Err(missing()))));
+    // The second failure in a row takes effect after a pause.
+    assert_eq!(questions(&offer(&mut subject, 2)), []);
+    subject.follow_for(Options::default().heartbeat_interval.times(2));
     let asked = questions(&offer(&mut subject, 2));
     assert!(matches!(asked[..], [(2, _, None, 0)]), "{asked:?}");
 }
@@ -271,11 +288,14 @@ fn a_halted_node_writes_no_more_parts() {
 fn an_obsolete_received_snapshot_does_not_prevent_taking_one() {
     let (mut subject, exchange) = receiving();
     subject.receive(3, exchange, part(4));
-    let outputs = subject.act(|replica, at| replica.chunk_written(at, OFFERED, 8));
+    let outputs =
+        subject.act(|replica, at| replica.complete(at, SnapshotDone::Received(OFFERED, Ok(8))));
     assert_eq!(store(&outputs), [format!("FinishReceive {OFFERED:?}")]);
     let entries = (1..=4).map(command).collect();
     subject.receive(2, LEADS, append(EntryId::ZERO, 0, entries));
-    subject.act(|replica, at| replica.received(at, whole(OFFERED)));
+    subject.act(|replica, at| {
+        replica.complete(at, SnapshotDone::ReceivedAll(OFFERED, Ok(whole(OFFERED))))
+    });
     assert_eq!(subject.replica.status().last_applied, Index(3));
     assert_eq!(subject.replica.unchecked_machine().0, [1, 2, 3]);
     let outputs = subject.act(|replica, at| replica.snapshot(at, RequestId(1)));
@@ -289,7 +309,7 @@ fn a_partial_snapshot_is_deleted_when_the_log_has_caught_up() {
     let entries = (1..=4).map(command).collect();
     let outputs = subject.receive(2, LEADS, append(EntryId::ZERO, 3, entries));
     let retained = outputs.iter().find_map(|output| match output {
-        Output::RetainSnapshots { keep } => Some(keep),
+        Output::Job(SnapshotJob::Retain(keep)) => Some(keep),
         _ => None,
     });
     assert_eq!(retained, Some(&Vec::new()), "{outputs:?}");
@@ -299,10 +319,10 @@ fn a_partial_snapshot_is_deleted_when_the_log_has_caught_up() {
 fn receiving_reports_the_snapshot_in_transfer_and_its_size() {
     let mut subject = follower();
     let exchange = asking(&mut subject);
-    assert_eq!(subject.replica.receiving(), None);
+    assert_eq!(subject.replica.diagnostics().receiving, None);
     subject.receive(3, exchange, part(0));
     subject.act(begun);
-    let receiving = subject.replica.receiving().unwrap();
+    let receiving = subject.replica.diagnostics().receiving.unwrap();
     assert_eq!((receiving.id, receiving.total), (OFFERED, 8));
 }
 

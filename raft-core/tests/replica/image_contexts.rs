@@ -78,7 +78,10 @@ impl SnapshotTable for Row {
 fn a_table_checks_and_restores_an_image_with_the_context() {
     let mut subject = Subject::leader(Options::default(), Machine);
     let outputs = subject.act(|replica, at| replica.snapshot(at, RequestId(1)));
-    let job = outputs.into_iter().find_map(Output::into_snapshot_job);
+    let job = outputs.into_iter().find_map(|output| match output {
+        Output::Job(job) => Some(job),
+        _ => None,
+    });
     let mut snapshots = TableSnapshots::default();
     let mut row = Row(None);
     let Ok(done) = snapshots.run(job.unwrap(), &mut row);

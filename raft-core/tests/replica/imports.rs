@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use raft_core::replica::{
     Applied, Described, FirstSnapshot, FirstSnapshotError, ImportOptions, Output, Replica, Simple,
-    SimpleMachine, SnapshotDone, SnapshotTable, TableSnapshots,
+    SimpleMachine, SnapshotDone, SnapshotJob, SnapshotTable, TableSnapshots,
 };
 use raft_core::{
     Action, ClusterId, EntryId, Event, GroupId, Identity, Index, Input, Member, NodeId, Options,
@@ -86,9 +86,9 @@ fn settle(replica: &mut Replica<Simple<Sum>>, table: &mut Table) -> Vec<u64> {
                 replica.handle(Event { at: NOW, input });
             } else if let Output::Reply { result, .. } = output {
                 replies.push(result.unwrap());
-            } else if let Some(job) = output.into_snapshot_job() {
+            } else if let Output::Job(job) = output {
                 let done = TableSnapshots::default().run(job, table).unwrap();
-                replica.snapshot_done(NOW, done);
+                replica.complete(NOW, done);
             }
         }
     }
@@ -140,4 +140,31 @@ fn an_import_needs_a_cluster_id_and_an_address_that_fits() {
     assert_eq!(refusal(ClusterId::NONE, "db1"), Some(no_cluster));
     let too_long = FirstSnapshotError::AddressTooLong { found: 5_000 };
     assert_eq!(refusal(ClusterId(1), &"a".repeat(5_000)), Some(too_long));
+}
+
+#[test]
+fn a_table_keeps_the_verdict_of_one_store_in_a_row_that_no_removal_of_snapshots_takes() {
+    let (mut snapshots, mut table) = (TableSnapshots::default(), Table::default());
+    let mut run = |job: SnapshotJob<Described<u64>>, table: &mut Table| {
+        let Ok(_) = snapshots.run(job, table);
+    };
+    let stored = |table: &mut Table, store| TableSnapshots::stored_verdict(table, StorageId(store));
+    assert_eq!(stored(&mut table, 7), Ok(None));
+
+    run(
+        SnapshotJob::StoreVerdict(StorageId(7), Some(Index(0x0102))),
+        &mut table,
+    );
+    run(SnapshotJob::Retain(Vec::new()), &mut table);
+    let row = b"\x07\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\x02\x01\0\0\0\0\0\0";
+    assert_eq!(table.0[&EntryId::ZERO], row[..]);
+    assert_eq!(stored(&mut table, 7), Ok(Some(Index(0x0102))));
+    assert_eq!(
+        stored(&mut table, 8),
+        Ok(None),
+        "a wiped store has a new id"
+    );
+
+    run(SnapshotJob::StoreVerdict(StorageId(7), None), &mut table);
+    assert_eq!(stored(&mut table, 7), Ok(None));
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use raft_core::replica::{
     FirstSnapshot, Formation, FormationStep, FormationWait, HealthIssue, ImportOptions, Output,
-    Replica, RequestError, Serde,
+    Replica, ReplicaInput, RequestError, Serde,
 };
 use raft_core::wal::{SnapshotStore, Wal, WalOptions};
 use raft_core::{
@@ -291,7 +291,7 @@ impl Nodes {
                     change, newcomers, ..
                 } => {
                     for (member, versions) in newcomers {
-                        replica.introduce(member, versions);
+                        replica.report(at, ReplicaInput::Introduced(member, versions));
                     }
                     let request = self.request();
                     let input = Input::ChangeMembership { request, change };
@@ -337,11 +337,8 @@ impl Nodes {
                     Output::Reply { request, result } => {
                         self.replies.insert(request, result.map(drop));
                     }
-                    other => {
-                        if let Some(job) = other.into_snapshot_job() {
-                            replica.snapshot_done(at, job.run(&mut process.snapshots));
-                        }
-                    }
+                    Output::Job(job) => replica.complete(at, job.run(&mut process.snapshots)),
+                    _ => {}
                 }
             }
         }

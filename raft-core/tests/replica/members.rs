@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use raft_core::replica::{Applied, Durable, Image, Output, Replica, Serde, StateMachine};
+use raft_core::replica::{
+    Applied, Durable, Image, Output, Replica, Serde, SnapshotDone, SnapshotJob, StateMachine,
+};
 use raft_core::{
     Bytes, ClusterId, Configuration, Entry, EntryId, GroupId, HardState, Identity, Index, Options,
     Payload, Restored, SnapshotMeta, Term, TermRuns, Time,
@@ -106,11 +108,14 @@ fn check_start(snapshot: Option<u64>, stored: Option<u64>, expected: &[&str]) {
     let mut outputs = Vec::new();
     replica.drain(&mut outputs);
     for output in outputs {
-        if let Output::RestoreSnapshot { snapshot } = output {
+        if let Output::Job(SnapshotJob::Restore(id)) = output {
             let mut bytes = vec![1];
             replica.sessions().write(&mut bytes).unwrap();
             Serde(()).write(&mut bytes).unwrap();
-            replica.restored(Time(0), snapshot.id, Image::read(&mut &bytes[..]).unwrap());
+            replica.complete(
+                Time(0),
+                SnapshotDone::Restored(id, Ok(Image::read(&mut &bytes[..]).unwrap())),
+            );
             replica.drain(&mut Vec::new());
         }
     }
@@ -150,7 +155,6 @@ fn a_configuration_is_reported_only_once_it_is_committed() {
 #[test]
 fn a_panic_at_a_configuration_halts_the_node_before_the_next_entry() {
     let mut subject = Subject::follower(Options::default(), Calls::default());
-    subject.replica.contain_panics();
     subject.receive(
         2,
         LEADS,

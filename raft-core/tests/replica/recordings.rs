@@ -2,7 +2,7 @@
 
 use raft_core::codec::DecodeError;
 use raft_core::record::{Occasion, RecordedNode, Recording, RecordingError};
-use raft_core::replica::Serde;
+use raft_core::replica::{Serde, Setting, SnapshotDone};
 use raft_core::{
     Body, Bytes, ClusterId, Configuration, Event, GroupId, Identity, Input, Member, Node, NodeId,
     Options, RequestId, Restored, Session, Span, StorageId, Time,
@@ -133,7 +133,7 @@ fn a_node_whose_state_takes_more_than_an_eighth_of_the_memory_is_not_recorded() 
 fn check_hides(run: impl Fn(u64) -> Subject<Journal>) {
     let [first, second] = [4_711, 4_712].map(|secret| {
         let occasion = Occasion::new("a test", Time(0), 0);
-        run(secret).replica.recording(&occasion).unwrap()
+        run(secret).replica.recording(&occasion, Time(0)).unwrap().1
     });
     assert_eq!(first, second);
     assert!(read(&first).unwrap().replay().all(|step| step.is_same));
@@ -146,7 +146,7 @@ fn a_recording_does_not_depend_on_the_content_of_commands() {
         let mut subject = Subject::leader(Options::default(), Journal::default());
         // The first command is in the checkpoint of the second recording.
         for request in [1, 2].map(RequestId) {
-            subject.replica.record(MEMORY_BYTES);
+            subject.set(Setting::RecordingBytes(MEMORY_BYTES));
             subject.act(|replica, at| replica.propose(at, request, &Serde(secret)));
         }
         subject
@@ -157,15 +157,17 @@ fn a_recording_does_not_depend_on_the_content_of_commands() {
 fn a_recording_does_not_depend_on_the_hashes_of_states() {
     check_hides(|secret| {
         let mut subject = comparisons::follower();
-        subject.replica.record(MEMORY_BYTES);
+        subject.set(Setting::RecordingBytes(MEMORY_BYTES));
         let mut entry = command(secret);
         let previous = subject.replica.status().last;
         entry.id = id(1, previous.index.0 + 1);
         let index = entry.id.index;
         subject.receive(2, LEADS, append(previous, index.0, vec![entry]));
         subject.receive(2, Session::default(), Body::CompareStates { index });
-        let own = subject.replica.take_frozen().unwrap().hash();
-        let (.., body) = sent(&subject.act(|replica, at| replica.hashed(at, own))).remove(0);
+        let own = subject.frozen.take().unwrap().hash();
+        let (.., body) =
+            sent(&subject.act(|replica, at| replica.complete(at, SnapshotDone::Hashed(own))))
+                .remove(0);
         assert!(matches!(body, Body::StateHash { .. }), "{body:?}");
         subject.receive(3, Session::default(), body);
         subject
@@ -176,10 +178,10 @@ fn a_recording_does_not_depend_on_the_hashes_of_states() {
 fn a_recording_does_not_depend_on_the_hashes_of_initial_states() {
     check_hides(|secret| {
         let mut subject = Subject::follower(Options::default(), Journal(vec![secret]));
-        subject.replica.record(MEMORY_BYTES);
+        subject.set(Setting::RecordingBytes(MEMORY_BYTES));
         // The replica asks for the leader's initial state before it answers.
         let mut messages = sent(&subject.follow_for(Span::from_millis(1_000)));
-        messages.retain(|(.., body)| matches!(body, Body::FetchSnapshot { .. }));
+        messages.retain(|(.., body)| matches!(body, Body::AskInitialState { .. }));
         let (_, session, question) = messages.remove(0);
         subject.receive(3, session, question);
         subject

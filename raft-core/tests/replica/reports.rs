@@ -1,6 +1,6 @@
 //! Reports that a driver takes from a replica for its log.
 
-use raft_core::replica::{Applied, HealthIssue, RequestError, Serde, StateMachine};
+use raft_core::replica::{Applied, HealthIssue, Notice, Output, RequestError, Serde, StateMachine};
 use raft_core::{
     AppendOutcome, Body, Bytes, EntryId, Index, Input, NodeId, Options, RequestId, Restored, Round,
     Span, Term,
@@ -10,7 +10,7 @@ use super::journal::Journal;
 use super::subject::{LEADS, Subject, append, command, id, replies};
 
 /// Panics in each query. A command sets a deadline, which it never handles.
-#[derive(Default)]
+#[derive(Debug, Default)]
 pub(super) struct Faulty {
     deadline: Option<Span>,
     pub(super) panics_in_image: bool,
@@ -56,27 +56,36 @@ impl StateMachine for Faulty {
 #[test]
 fn the_cause_of_a_panic_in_a_query_is_returned_once() {
     let mut subject = Subject::leader(Options::default(), Faulty::default());
-    subject.replica.contain_panics();
     let outputs = subject.act(|replica, at| replica.query(at, RequestId(1), ()));
     assert_eq!(replies(&outputs), [(1, Err(RequestError::Panicked))]);
-    assert!(subject.replica.take_panic(RequestId(2)).is_none());
-    let failure = subject.replica.take_panic(RequestId(1)).unwrap();
+    subject.act(|_, _| {});
+    let [Output::Notice(Notice::RequestPanicked(RequestId(1), failure))] = &subject.reports[..]
+    else {
+        panic!("expected one panic, found {:?}", subject.reports);
+    };
     assert_eq!(failure.method, "StateMachine::query");
     assert!(failure.message.contains("no such key"), "{failure}");
-    assert!(subject.replica.take_panic(RequestId(1)).is_none());
+}
+
+fn overdue_calls<S: StateMachine>(subject: &mut Subject<S>) -> Option<u64> {
+    subject.reports.drain(..).find_map(|report| match report {
+        Output::Notice(Notice::OverdueCalls(calls)) => Some(calls),
+        _ => None,
+    })
 }
 
 #[test]
 fn a_deadline_that_stays_due_is_reported_once_with_its_calls() {
     let mut subject = Subject::leader(Options::default(), Faulty::default());
-    assert_eq!(subject.replica.take_overdue_calls(), None);
+    assert_eq!(overdue_calls(&mut subject), None);
     subject.act(|replica, at| replica.propose(at, RequestId(1), &Serde(0)));
     let reported = (0..200).find_map(|_| {
         subject.act(|_, _| {});
-        subject.replica.take_overdue_calls()
+        overdue_calls(&mut subject)
     });
     assert_eq!(reported, Some(128));
-    assert_eq!(subject.replica.take_overdue_calls(), None);
+    subject.act(|_, _| {});
+    assert_eq!(overdue_calls(&mut subject), None);
 }
 
 /// The call of `elapsed` in which [`Creeping`] is level with the clock for the last time.
@@ -141,7 +150,7 @@ fn the_calls_of_a_creeping_deadline_count_from_its_last_time_at_the_clock() {
     let reported = (0..20_000).find_map(|_| {
         subject.now = subject.now + Span(1_000);
         subject.tell(Input::Tick);
-        subject.replica.take_overdue_calls()
+        overdue_calls(&mut subject)
     });
     assert_eq!(reported, Some(10_000));
     assert_eq!(
@@ -164,8 +173,10 @@ fn only_members_that_do_not_keep_up_are_reported_as_lagging() {
 fn an_export_is_printed_as_its_last_entry() {
     let mut subject = Subject::leader(Options::default(), Journal::default());
     subject.write(7);
-    subject.replica.export();
-    let export = subject.replica.take_export().unwrap().unwrap();
+    subject.act(|replica, _| replica.export());
+    let [Output::Exported(Ok(export))] = &subject.reports[..] else {
+        panic!("expected an export, found {:?}", subject.reports);
+    };
     assert_eq!(format!("{export:?}"), format!("Export({:?})", id(1, 2)));
 }
 

@@ -1,7 +1,7 @@
 //! Commands and queries that wait for the leader or the state machine.
 
 use raft_core::record::{Occasion, Recording};
-use raft_core::replica::{Output, Replica, RequestError, Serde, SnapshotRefusal};
+use raft_core::replica::{Output, Replica, RequestError, Serde, Setting, SnapshotRefusal};
 use raft_core::{
     Body, Bytes, EntryId, Event, ForwardOutcome, Index, Input, Lag, Options, Quota, Rejection,
     RequestId, Session, Time,
@@ -192,14 +192,14 @@ fn a_leader_repeats_its_refusal_of_the_first_forwarded_message() {
 fn a_recording_replays_the_return_of_a_command_that_was_forwarded_before_it_began() {
     let mut subject = follower(3);
     let exchange = propose(&mut subject, 3);
-    subject.replica.record(1 << 20);
+    subject.set(Setting::RecordingBytes(1 << 20));
     let outcomes = vec![ForwardOutcome::NotLeader];
     let outputs = subject.receive(2, exchange, Body::ForwardProposalsReply { outcomes });
     assert_eq!(replies(&outputs), []);
 
     let occasion = Occasion::new("the command was returned", subject.now, 0);
-    let file = subject.replica.recording(&occasion).unwrap().concat();
-    let recording = Recording::read(&file.into()).unwrap();
+    let (_, parts) = subject.replica.recording(&occasion, Time(0)).unwrap();
+    let recording = Recording::read(&parts.concat().into()).unwrap();
     let steps: Vec<_> = recording.replay().collect();
     assert!(!steps.is_empty());
     assert!(steps.iter().all(|step| step.is_same), "{steps:?}");

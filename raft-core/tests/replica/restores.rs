@@ -1,7 +1,7 @@
 //! A follower whose restore fails.
 
 use raft_core::replica::{
-    HealthIssue, ImageError, Output, RequestError, SnapshotDone, StateMachine,
+    HealthIssue, ImageError, Output, RequestError, SnapshotDone, SnapshotJob, StateMachine,
 };
 use raft_core::wal::SnapshotError;
 use raft_core::{
@@ -36,15 +36,17 @@ fn deliver<S: StateMachine>(
         bytes: Bytes::from_static(b"part"),
     };
     subject.receive(2, session, part);
-    subject.act(|replica, at| replica.receive_begun(at, id, 0));
-    subject.act(|replica, at| replica.chunk_written(at, id, 4));
+    subject.act(|replica, at| replica.complete(at, SnapshotDone::ReceiveBegun(id, 4, Ok(0))));
+    subject.act(|replica, at| replica.complete(at, SnapshotDone::Received(id, Ok(4))));
     let snapshot = SnapshotMeta {
         id,
         term: id.term,
         configured: EntryId::ZERO,
         configuration: Configuration::of_voters([1, 2, 3].map(member)).into(),
     };
-    subject.act(|replica, at| replica.received(at, snapshot))
+    subject.act(|replica, at| {
+        replica.complete(at, SnapshotDone::ReceivedAll(snapshot.id, Ok(snapshot)))
+    })
 }
 
 fn restoring() -> Subject<Journal> {
@@ -55,7 +57,7 @@ fn restoring() -> Subject<Journal> {
 
 fn restores(outputs: &[Output<Journal>]) -> Vec<EntryId> {
     let restores = outputs.iter().filter_map(|output| match output {
-        Output::RestoreSnapshot { snapshot } => Some(snapshot.id),
+        Output::Job(SnapshotJob::Restore(id)) => Some(*id),
         _ => None,
     });
     restores.collect()
@@ -63,7 +65,7 @@ fn restores(outputs: &[Output<Journal>]) -> Vec<EntryId> {
 
 fn fail(subject: &mut Subject<Journal>, error: ImageError) -> Vec<Output<Journal>> {
     let done = SnapshotDone::Restored(FIRST, Err(SnapshotError::Image(error)));
-    subject.act(|replica, at| replica.snapshot_done(at, done))
+    subject.act(|replica, at| replica.complete(at, done))
 }
 
 fn no_space() -> ImageError {

@@ -1,6 +1,9 @@
 //! When snapshots are taken, and which are kept.
 
-use raft_core::replica::{HealthIssue, Output, ReadChunk, SnapshotDone, SnapshotRefusal};
+use raft_core::replica::{
+    HealthIssue, Output, ReadChunk, ReplicaInput, Setting, SnapshotDone, SnapshotJob,
+    SnapshotRefusal,
+};
 use raft_core::wal::{Chunk, SnapshotError};
 use raft_core::{
     AppendOutcome, Body, Bytes, EntryId, Index, Input, Options, RequestId, Session, SnapshotMeta,
@@ -8,7 +11,7 @@ use raft_core::{
 };
 
 use super::journal::Journal;
-use super::subject::{FETCHES, LEADS, Subject, id, member, sent, snapshot_results, taken};
+use super::subject::{FETCHES, LEADS, Subject, id, member, missing, sent, snapshot_results, taken};
 
 fn leader(options: Options) -> Subject<Journal> {
     Subject::leader(options, Journal::default())
@@ -40,9 +43,11 @@ fn a_snapshot_is_taken_when_a_peer_needs_one() {
 fn a_failed_snapshot_is_reported_and_can_be_taken_again() {
     let mut subject = leader(Options::default());
     let first = taken(&wants(&mut subject, 1)).remove(0).id;
-    let other = subject.act(|replica, at| replica.snapshot_failed(at, id(1, 9)));
+    let other =
+        subject.act(|replica, at| replica.report(at, ReplicaInput::SnapshotAborted(id(1, 9))));
     assert_eq!(snapshot_results(&other), []);
-    let outputs = subject.act(|replica, at| replica.snapshot_failed(at, first));
+    let outputs =
+        subject.act(|replica, at| replica.report(at, ReplicaInput::SnapshotAborted(first)));
     assert_eq!(
         snapshot_results(&outputs),
         [(1, Err(SnapshotRefusal::Failed))]
@@ -59,7 +64,7 @@ fn a_failed_snapshot_is_a_trouble_until_one_is_taken() {
     let mut subject = leader(Options::default());
     let first = taken(&wants(&mut subject, 1)).remove(0).id;
     assert!(!snapshots_fail(&subject));
-    subject.act(|replica, at| replica.snapshot_failed(at, first));
+    subject.act(|replica, at| replica.report(at, ReplicaInput::SnapshotAborted(first)));
     assert!(snapshots_fail(&subject));
     take(&mut subject);
     assert!(!snapshots_fail(&subject));
@@ -103,7 +108,7 @@ fn fetch_part(subject: &mut Subject<Journal>, id: Option<EntryId>) -> ReadChunk 
     };
     let outputs = subject.receive(2, FETCHES, question);
     let read = outputs.iter().find_map(|output| match output {
-        Output::ReadChunk(read) => Some(*read),
+        Output::Job(SnapshotJob::Read(read)) => Some(*read),
         _ => None,
     });
     read.unwrap()
@@ -111,7 +116,7 @@ fn fetch_part(subject: &mut Subject<Journal>, id: Option<EntryId>) -> ReadChunk 
 
 fn retained(outputs: &[Output<Journal>]) -> Vec<Vec<EntryId>> {
     let retained = outputs.iter().filter_map(|output| match output {
-        Output::RetainSnapshots { keep } => Some(keep.clone()),
+        Output::Job(SnapshotJob::Retain(keep)) => Some(keep.clone()),
         _ => None,
     });
     retained.collect()
@@ -122,11 +127,11 @@ fn no_part_is_longer_than_its_request() {
     let mut subject = leader(Options::default());
     take(&mut subject);
     let read = fetch(&mut subject);
-    let chunk = Some(Chunk {
+    let chunk = Ok(Chunk {
         total: 5_000,
         bytes: vec![0; 5_000].into(),
     });
-    let outputs = subject.act(|replica, at| replica.chunk_read(at, &read, chunk));
+    let outputs = subject.act(|replica, at| replica.complete(at, SnapshotDone::Read(read, chunk)));
     let [(2, _, Body::SnapshotChunk { bytes, .. })] = &sent(&outputs)[..] else {
         panic!("expected one part for node 2");
     };
@@ -148,7 +153,7 @@ fn a_request_of_an_outdated_peer_is_refused() {
         ..FETCHES
     };
     let outputs = subject.receive(2, without_length, question);
-    let is_read = |output: &Output<Journal>| matches!(output, Output::ReadChunk(_));
+    let is_read = |output: &Output<Journal>| matches!(output, Output::Job(SnapshotJob::Read(_)));
     assert!(!outputs.iter().any(is_read));
     assert_eq!(subject.replica.status().refused.outdated, 1);
 }
@@ -163,8 +168,8 @@ fn an_old_snapshot_is_kept_while_a_peer_fetches_it() {
     let (new, outputs) = take(&mut subject);
     assert!(retained(&outputs).is_empty());
     let (total, bytes) = (10, Bytes::from_static(b"part"));
-    let chunk = Some(Chunk { total, bytes });
-    let outputs = subject.act(|replica, at| replica.chunk_read(at, &read, chunk));
+    let chunk = Ok(Chunk { total, bytes });
+    let outputs = subject.act(|replica, at| replica.complete(at, SnapshotDone::Read(read, chunk)));
     assert!(retained(&outputs).is_empty());
 
     // The peer sends no further messages.
@@ -194,7 +199,8 @@ fn a_peer_that_asks_for_a_removed_snapshot_learns_that_it_is_gone() {
     let read = fetch_part(&mut subject, Some(old));
     // The request has a deadline until the disk answers. The invariants check that this drain does not skip it.
     assert_eq!(sent(&subject.tell(Input::Tick)), []);
-    let outputs = subject.act(|replica, at| replica.chunk_read(at, &read, None));
+    let outputs =
+        subject.act(|replica, at| replica.complete(at, SnapshotDone::Read(read, Err(missing()))));
     assert_eq!(sent(&outputs), [(2, FETCHES, Body::NoSnapshot)]);
     assert!(taken(&outputs).is_empty(), "the latest one is intact");
 }
@@ -205,7 +211,8 @@ fn a_damaged_snapshot_is_replaced() {
     let mut subject = leader(Options::default());
     let (damaged, _) = take(&mut subject);
     let read = fetch(&mut subject);
-    let outputs = subject.act(|replica, at| replica.chunk_read(at, &read, None));
+    let outputs =
+        subject.act(|replica, at| replica.complete(at, SnapshotDone::Read(read, Err(missing()))));
     assert_eq!(sent(&outputs), [(2, FETCHES, Body::NoSnapshot)]);
     let snapshot = taken(&outputs).remove(0);
     assert!(snapshot.id > damaged);
@@ -225,7 +232,7 @@ fn a_damaged_snapshot_is_replaced() {
     assert_eq!(read.id, id);
 
     // The disk damages every file.
-    let outputs = subject.act(|replica, at| replica.snapshot_damaged(at, id));
+    let outputs = subject.act(|replica, at| replica.report(at, ReplicaInput::SnapshotDamaged(id)));
     assert!(taken(&outputs).is_empty());
     subject.now = subject.now + Span(2 * Options::default().request_timeout.0);
     assert_eq!(taken(&subject.tell(Input::Tick)).len(), 1);
@@ -238,7 +245,7 @@ fn a_damaged_snapshot_is_not_returned_to_a_caller() {
     let (damaged, _) = take(&mut subject);
     // The next snapshot needs another entry, which waits for the disk.
     subject.stalls = true;
-    subject.act(|replica, at| replica.snapshot_damaged(at, damaged));
+    subject.act(|replica, at| replica.report(at, ReplicaInput::SnapshotDamaged(damaged)));
     let refused = (2, Err(SnapshotRefusal::Failed));
     assert_eq!(snapshot_results(&wants(&mut subject, 2)), [refused]);
 
@@ -255,11 +262,12 @@ fn empty_parts_are_not_sent_and_missing_snapshots_are_reported() {
     take(&mut subject);
     let read = fetch(&mut subject);
     let (total, bytes) = (10, Bytes::new());
-    let behind = Some(Chunk { total, bytes });
-    let outputs = subject.act(|replica, at| replica.chunk_read(at, &read, behind));
+    let behind = Ok(Chunk { total, bytes });
+    let outputs = subject.act(|replica, at| replica.complete(at, SnapshotDone::Read(read, behind)));
     assert_eq!(sent(&outputs), []);
     let read = fetch(&mut subject);
-    let outputs = subject.act(|replica, at| replica.chunk_read(at, &read, None));
+    let outputs =
+        subject.act(|replica, at| replica.complete(at, SnapshotDone::Read(read, Err(missing()))));
     assert_eq!(sent(&outputs), [(2, FETCHES, Body::NoSnapshot)]);
 }
 
@@ -277,7 +285,7 @@ fn an_old_snapshot_is_deleted_despite_its_reader_if_a_new_one_lacks_space() {
     let snapshot = taken(&wants(&mut subject, 2)).remove(0);
     let name = "next".to_string();
     let done = SnapshotDone::Taken(snapshot, Err(SnapshotError::Full { name }));
-    let outputs = subject.act(|replica, at| replica.snapshot_done(at, done));
+    let outputs = subject.act(|replica, at| replica.complete(at, done));
     assert_eq!(retained(&outputs), [vec![latest]]);
 }
 
@@ -288,7 +296,7 @@ fn a_replica_reads_one_byte_of_a_new_snapshot_to_learn_its_size() {
     let (id, mut outputs) = take(&mut subject);
     outputs.extend(subject.tell(Input::Tick));
     let reads = outputs.iter().filter_map(|output| match output {
-        Output::ReadChunk(read) => Some(*read),
+        Output::Job(SnapshotJob::Read(read)) => Some(*read),
         _ => None,
     });
     let expected = ReadChunk {
@@ -308,9 +316,11 @@ fn write_until_taken(subject: &mut Subject<Journal>, total: u64) -> u64 {
     let mut outputs = subject.tell(Input::SnapshotTaken { snapshot });
     outputs.extend(subject.tell(Input::Tick));
     for output in outputs {
-        if let Output::ReadChunk(read) = output {
+        if let Output::Job(SnapshotJob::Read(read)) = output {
             let bytes = Bytes::from_static(b"x");
-            subject.act(|replica, at| replica.chunk_read(at, &read, Some(Chunk { total, bytes })));
+            subject.act(|replica, at| {
+                replica.complete(at, SnapshotDone::Read(read, Ok(Chunk { total, bytes })))
+            });
         }
     }
     count
@@ -329,10 +339,14 @@ fn the_distance_grows_with_the_snapshot_while_the_disk_has_room() {
         (write_until_taken(subject, 5 * LEAST) + fixed / 2) / fixed
     };
 
-    subject.replica.scale_snapshot_distance(2);
+    subject.set(Setting::SnapshotDistanceFactor(2));
     assert_eq!(distance(&mut subject), 10);
-    subject.replica.set_free_disk_bytes(30 * LEAST);
+    subject
+        .replica
+        .report(subject.now, ReplicaInput::FreeDiskBytes(30 * LEAST));
     assert_eq!(distance(&mut subject), 4);
-    subject.replica.set_free_disk_bytes(0);
+    subject
+        .replica
+        .report(subject.now, ReplicaInput::FreeDiskBytes(0));
     assert_eq!(distance(&mut subject), 1);
 }

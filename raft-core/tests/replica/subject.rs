@@ -1,8 +1,10 @@
 //! The replica under test, number 1.
 
 use raft_core::replica::{
-    Command, Output, Replica, ReplicatedRequest, RequestError, Serde, SnapshotRefusal, StateMachine,
+    Command, FrozenState, Output, Replica, ReplicaInput, ReplicaOptions, ReplicatedRequest,
+    RequestError, Serde, Setting, SnapshotJob, SnapshotRefusal, StateMachine, Task,
 };
+use raft_core::wal::SnapshotError;
 use raft_core::{
     Action, Body, Boot, ClusterId, Configuration, Entry, EntryId, Envelope, Event, GroupId,
     Identity, Index, Input, Member, NodeId, Options, Payload, RequestId, Restored, Round, Session,
@@ -66,23 +68,48 @@ pub(crate) const LEADS: Session = Session {
     counter: 0,
 };
 
+/// Returns the error of a job whose snapshot does not exist.
+pub(crate) fn missing() -> SnapshotError {
+    let name = "snapshot".into();
+    SnapshotError::Missing { name }
+}
+
+/// Returns the options of a replica that leaves the calls of its state machine to the driver, or not.
+pub(crate) fn deferring(defers_calls: bool, options: Options) -> ReplicaOptions {
+    ReplicaOptions {
+        defers_calls,
+        ..options.into()
+    }
+}
+
 pub(crate) struct Subject<S: StateMachine> {
     pub(crate) replica: Replica<S>,
     pub(crate) now: Time,
     /// Whether the disk accepts writes without completing them.
     pub(crate) stalls: bool,
+    /// The deferred calls of the state machine that the test has not run yet.
+    pub(crate) task: Option<Task<S>>,
+    /// The latest state that the replica wants hashed.
+    pub(crate) frozen: Option<FrozenState<S::Image>>,
+    /// The notices, exports and verdicts, and changes of whether the replica can compact its log.
+    pub(crate) reports: Vec<Output<S>>,
     /// Reports all writes so far as durable.
-    written: Option<Input>,
+    pub(crate) written: Option<Input>,
     /// Rounds of heartbeats that the leader has sent.
     rounds: u64,
 }
 
 impl<S: StateMachine> Subject<S> {
-    fn new(options: Options, configuration: Configuration, machine: S) -> Self {
+    fn new(options: impl Into<ReplicaOptions>, configuration: Configuration, machine: S) -> Self {
         Self::with_log(options, configuration, machine, &[])
     }
 
-    fn with_log(options: Options, configuration: Configuration, machine: S, log: &[Entry]) -> Self {
+    fn with_log(
+        options: impl Into<ReplicaOptions>,
+        configuration: Configuration,
+        machine: S,
+        log: &[Entry],
+    ) -> Self {
         let identity = Identity {
             group: GroupId(0),
             cluster: ClusterId(1),
@@ -96,25 +123,33 @@ impl<S: StateMachine> Subject<S> {
         Self::of_store(options, restored, machine)
     }
 
-    pub(crate) fn of_store(options: Options, restored: Restored, machine: S) -> Self {
+    pub(crate) fn of_store(
+        options: impl Into<ReplicaOptions>,
+        restored: Restored,
+        machine: S,
+    ) -> Self {
         let now = Time(1_000_000_000);
         Self {
             replica: Replica::new(now, options, restored, machine, 0).unwrap(),
             now,
             stalls: false,
+            task: None,
+            frozen: None,
+            reports: Vec::new(),
             written: None,
             rounds: 0,
         }
     }
 
     /// Returns the only voter as the leader of term 1 with its first entry applied. Nodes 2 and 3 are learners.
-    pub(crate) fn leader(options: Options, machine: S) -> Self {
+    pub(crate) fn leader(options: impl Into<ReplicaOptions>, machine: S) -> Self {
         let configuration = Configuration {
             learners: [2, 3].map(member).into(),
             ..Configuration::of_voters([member(1)])
         };
         let mut subject = Self::new(options, configuration, machine);
         subject.tell(Input::Campaign);
+        subject.run_tasks();
         assert_eq!(subject.replica.status().last_applied, Index(1));
         subject
     }
@@ -130,15 +165,17 @@ impl<S: StateMachine> Subject<S> {
         let log = [Entry { id, payload }];
         let mut subject = Self::with_log(Options::default(), configuration, machine, &log);
         subject.tell(Input::Campaign);
+        subject.run_tasks();
         assert_eq!(subject.replica.status().last_applied, Index(2));
         subject
     }
 
     /// Returns one of three voters, with an empty log. Node 2 is the leader of term 1.
-    pub(crate) fn follower(options: Options, machine: S) -> Self {
+    pub(crate) fn follower(options: impl Into<ReplicaOptions>, machine: S) -> Self {
         let configuration = Configuration::of_voters([1, 2, 3].map(member));
         let mut subject = Self::new(options, configuration, machine);
         subject.beat();
+        subject.run_tasks();
         subject
     }
 
@@ -147,14 +184,9 @@ impl<S: StateMachine> Subject<S> {
         act(&mut self.replica, self.now);
         let mut outputs = Vec::new();
         loop {
-            let before = outputs.len();
-            self.replica.drain(&mut outputs);
-            for output in &outputs[before..] {
-                if let Output::Action(Action::Persist(persist)) = output {
-                    let (store, boot, id) = (persist.store, persist.boot, persist.id);
-                    self.written = Some(Input::Persisted { store, boot, id });
-                }
-            }
+            let mut drained = Vec::new();
+            self.replica.drain(&mut drained);
+            outputs.extend(drained.into_iter().filter_map(|output| self.keep(output)));
             if self.stalls {
                 return outputs;
             }
@@ -164,6 +196,37 @@ impl<S: StateMachine> Subject<S> {
             let at = self.now;
             self.replica.handle(Event { at, input });
         }
+    }
+
+    /// Keeps what a driver would act on later. Returns any other output, and writes.
+    fn keep(&mut self, output: Output<S>) -> Option<Output<S>> {
+        match output {
+            Output::Action(Action::Persist(ref persist)) => {
+                self.written = Some(persist.persisted());
+                return Some(output);
+            }
+            Output::Call(task) => self.task = Some(task),
+            Output::Job(SnapshotJob::Hash(state)) => self.frozen = Some(state),
+            Output::Job(SnapshotJob::StoreVerdict(..))
+            | Output::Notice(_)
+            | Output::Exported(_)
+            | Output::CanCompact(_) => self.reports.push(output),
+            other => return Some(other),
+        }
+        None
+    }
+
+    /// Runs deferred calls until none is due.
+    pub(crate) fn run_tasks(&mut self) -> Vec<Output<S>> {
+        let mut outputs = Vec::new();
+        while let Some(task) = self.task.take() {
+            outputs.extend(self.act(|replica, at| replica.complete(at, task.run())));
+        }
+        outputs
+    }
+
+    pub(crate) fn set(&mut self, setting: Setting) {
+        self.replica.report(self.now, ReplicaInput::Set(setting));
     }
 
     pub(crate) fn tell(&mut self, input: Input) -> Vec<Output<S>> {
@@ -188,6 +251,10 @@ impl<S: StateMachine> Subject<S> {
         session: Session,
         body: Body,
     ) -> Vec<Output<S>> {
+        self.tell(Self::message(boot, from, session, body))
+    }
+
+    pub(crate) fn message(boot: Boot, from: u64, session: Session, body: Body) -> Input {
         let envelope = Envelope {
             from: Identity {
                 group: GroupId(0),
@@ -200,7 +267,7 @@ impl<S: StateMachine> Subject<S> {
             session,
             body,
         };
-        self.tell(Input::Receive(Box::new(envelope)))
+        Input::Receive(Box::new(envelope))
     }
 
     /// Receives a heartbeat from node 2.
@@ -268,7 +335,7 @@ pub(crate) fn replies<S: StateMachine<Reply = usize>>(
 /// Returns the snapshots to write.
 pub(crate) fn taken<S: StateMachine>(outputs: &[Output<S>]) -> Vec<SnapshotMeta> {
     let taken = outputs.iter().filter_map(|output| match output {
-        Output::TakeSnapshot { snapshot, .. } => Some(snapshot.clone()),
+        Output::Job(SnapshotJob::Take(snapshot, _)) => Some(snapshot.clone()),
         _ => None,
     });
     taken.collect()

@@ -1,7 +1,9 @@
 //! Calls of the state machine that the driver makes while the replica keeps running.
 
-use raft_core::replica::{Done, Output, RequestError, SnapshotBackoff, SnapshotDone};
-use raft_core::wal::{SharedTask, SnapshotError};
+use raft_core::replica::{
+    Done, Output, ReplicaInput, RequestError, SnapshotDone, SnapshotJob, Task,
+};
+use raft_core::wal::{LaneEvent, SnapshotError};
 use raft_core::{
     Body, Bytes, EntryId, ForwardOutcome, Input, Options, Quota, Rejection, RequestId, Session,
     Span,
@@ -9,34 +11,28 @@ use raft_core::{
 
 use super::journal::Journal;
 use super::subject::{
-    LEADS, Subject, append, command, id, proposals_session, replies, sent, taken,
+    LEADS, Subject, append, command, deferring, id, proposals_session, replies, sent, taken,
 };
 
 type Replies = Vec<(u64, Result<usize, RequestError>)>;
 
 /// Returns a leader whose driver calls the state machine.
 fn leader() -> Subject<Journal> {
-    let mut subject = Subject::leader(Options::default(), Journal::default());
-    subject.replica.defer_calls();
-    subject
+    Subject::leader(deferring(true, Options::default()), Journal::default())
 }
 
 /// Begins the calls that are due. The replica gets the result later.
 fn call(subject: &mut Subject<Journal>) -> Done<Journal> {
-    assert!(subject.replica.has_calls());
-    let task = subject.replica.take_task().unwrap();
-    assert!(subject.replica.is_calling() && !subject.replica.has_calls());
+    let task = subject.task.take().unwrap();
+    assert!(subject.replica.is_calling());
     assert!(subject.replica.take_task().is_none());
     task.run()
 }
 
 /// Ends calls, and makes all that follow.
 fn end(subject: &mut Subject<Journal>, done: Done<Journal>) -> Vec<Output<Journal>> {
-    let mut outputs = subject.act(|replica, at| replica.put_back(at, done));
-    while subject.replica.has_calls() {
-        let done = call(subject);
-        outputs.extend(subject.act(|replica, at| replica.put_back(at, done)));
-    }
+    let mut outputs = subject.act(|replica, at| replica.complete(at, done));
+    outputs.extend(subject.run_tasks());
     outputs
 }
 
@@ -56,8 +52,11 @@ fn a_leader_sends_heartbeats_while_its_state_machine_is_called() {
 
 /// Returns what the replica has to tell a shared log: whether it can compact.
 fn notice(subject: &mut Subject<Journal>) -> Option<bool> {
-    let task = subject.replica.take_log_notice()?;
-    Some(matches!(task, SharedTask::CanCompact(true)))
+    match core::mem::take(&mut subject.reports)[..] {
+        [] => None,
+        [Output::CanCompact(can)] => Some(can),
+        ref other => panic!("expected at most one change, found {other:?}"),
+    }
 }
 
 fn pass(subject: &mut Subject<Journal>, span: Span) {
@@ -85,7 +84,7 @@ fn a_slow_image_counts_for_a_shared_log_only_if_it_hangs_or_fails() {
     subject.write(3);
     let done = call(&mut subject);
     end(&mut subject, done);
-    subject.act(|replica, at| replica.make_room(at));
+    subject.act(|replica, at| replica.complete(at, LaneEvent::RunningOut));
     let done = call(&mut subject);
     pass(&mut subject, Options::default().election_timeout);
     assert_eq!(notice(&mut subject), None);
@@ -93,7 +92,7 @@ fn a_slow_image_counts_for_a_shared_log_only_if_it_hangs_or_fails() {
     assert_eq!(notice(&mut subject), Some(false));
     let snapshot = taken(&end(&mut subject, done)).remove(0);
     assert_eq!(notice(&mut subject), None, "it has not made room yet");
-    subject.act(|replica, at| replica.snapshot_failed(at, snapshot.id));
+    subject.act(|replica, at| replica.report(at, ReplicaInput::SnapshotAborted(snapshot.id)));
     subject.act(|replica, at| replica.snapshot(at, RequestId(9)));
     let done = call(&mut subject);
     let snapshot = taken(&end(&mut subject, done)).remove(0);
@@ -115,9 +114,7 @@ fn a_failed_snapshot_counts_for_a_shared_log_unless_the_disk_was_full() {
         subject.act(|replica, at| replica.snapshot(at, RequestId(9)));
         let done = call(&mut subject);
         let snapshot = taken(&end(&mut subject, done)).remove(0);
-        subject.act(|replica, at| {
-            replica.snapshot_done(at, SnapshotDone::Taken(snapshot, Err(error)))
-        });
+        subject.act(|replica, at| replica.complete(at, SnapshotDone::Taken(snapshot, Err(error))));
         assert_eq!(notice(&mut subject), expected);
     }
 }
@@ -130,13 +127,12 @@ fn a_snapshot_that_cannot_be_received_for_lack_of_space_makes_room() {
     subject.stalls = true;
     subject.write(3);
     let id = subject.replica.status().last;
-    let mut backoff = SnapshotBackoff::new(&Options::default());
-    let mut fail = |subject: &mut Subject<Journal>| {
+    let fail = |subject: &mut Subject<Journal>| {
         let full = SnapshotError::Full {
             name: "snapshot".into(),
         };
         let done = SnapshotDone::ReceiveBegun(id, 1_000, Err(full));
-        taken(&subject.act(|replica, at| backoff.report(replica, at, done)))
+        taken(&subject.act(|replica, at| replica.complete(at, done)))
     };
 
     let snapshot = fail(&mut subject).remove(0);
@@ -149,17 +145,17 @@ fn a_snapshot_that_cannot_be_received_for_lack_of_space_makes_room() {
 #[test]
 fn a_replica_refuses_commands_for_as_long_as_a_received_snapshot_does_not_fit() {
     let mut subject = Subject::leader(Options::default(), Journal::default());
-    let mut backoff = SnapshotBackoff::new(&Options::default());
     let full = SnapshotError::Full {
         name: "snapshot".into(),
     };
     let done = SnapshotDone::ReceiveBegun(id(1, 9), 1_000, Err(full));
-    subject.act(|replica, at| backoff.report(replica, at, done));
+    subject.act(|replica, at| replica.complete(at, done));
     let refusal = RequestError::Rejected(Rejection::StorageFull);
     assert_eq!(replies(&subject.write(3)), [(3, Err(refusal))]);
 
-    subject.now = backoff.next_deadline().unwrap();
-    subject.act(|replica, at| backoff.poll(replica, at));
+    pass(&mut subject, Options::default().election_timeout.times(39));
+    assert_eq!(replies(&subject.write(5)), [(5, Err(refusal))]);
+    pass(&mut subject, Options::default().election_timeout);
     assert_eq!(replies(&subject.write(4)), [(4, Ok(1))]);
 }
 
@@ -203,8 +199,7 @@ fn the_number_of_commands_waiting_for_the_state_machine_is_limited() {
         requests_max: 2,
         ..Options::default()
     };
-    let mut subject = Subject::leader(options, Journal::default());
-    subject.replica.defer_calls();
+    let mut subject = Subject::leader(deferring(true, options), Journal::default());
     subject.write(3);
     let done = call(&mut subject);
     let answers: Replies = (4..7).flat_map(|n| replies(&subject.write(n))).collect();
@@ -257,7 +252,9 @@ fn a_snapshot_is_taken_before_later_entries_are_applied() {
     let done = call(&mut subject);
     let outputs = end(&mut subject, done);
     let taken = outputs.iter().find_map(|output| match output {
-        Output::TakeSnapshot { snapshot, image } => Some((snapshot.id.index.0, image.machine())),
+        Output::Job(SnapshotJob::Take(snapshot, image)) => {
+            Some((snapshot.id.index.0, image.machine()))
+        }
         _ => None,
     });
     let (index, image) = taken.unwrap();
@@ -284,17 +281,20 @@ properties! {
                 }
                 4 => subject.act(|replica, at| replica.snapshot(at, RequestId(request))),
                 _ => match under_way.take() {
-                    Some(done) => subject.act(|replica, at| replica.put_back(at, done)),
+                    Some(done) => subject.act(|replica, at| replica.complete(at, done)),
                     None => {
-                        under_way = subject.replica.has_calls().then(|| call(&mut subject));
+                        under_way = subject.task.take().map(Task::run);
                         continue;
                     }
                 }
             };
             answers.extend(replies(&outputs));
         }
-        let done = under_way.or_else(|| subject.replica.take_task().map(|task| task.run()));
-        answers.extend(replies(&end(&mut subject, done.unwrap())));
+        let outputs = match under_way {
+            Some(done) => end(&mut subject, done),
+            None => subject.run_tasks(),
+        };
+        answers.extend(replies(&outputs));
         let mut asked: Vec<u64> = (1..).zip(&steps).filter(|(_, step)| *step % 8 < 3).map(|(request, _)| request).collect();
         answers.sort_by_key(|(request, _)| *request);
         asked.sort_unstable();
@@ -311,8 +311,7 @@ fn held_commands_go_on_waiting_while_much_is_left_to_apply() {
         uncommitted_bytes_max: 1_000,
         ..Options::default()
     };
-    let mut subject = Subject::follower(options, Journal::default());
-    subject.replica.defer_calls();
+    let mut subject = Subject::follower(deferring(true, options), Journal::default());
     subject.receive(2, LEADS, append(EntryId::ZERO, 1, vec![command(1)]));
     let done = call(&mut subject);
     for index in 2..=100 {
@@ -324,7 +323,7 @@ fn held_commands_go_on_waiting_while_much_is_left_to_apply() {
         let mut sent = sent(outputs).into_iter();
         sent.any(|(_, _, body)| matches!(body, Body::ForwardProposals { .. }))
     };
-    let behind = subject.act(|replica, at| replica.put_back(at, done));
+    let behind = subject.act(|replica, at| replica.complete(at, done));
     assert!(!forwards(&behind));
     let done = call(&mut subject);
     assert!(forwards(&end(&mut subject, done)));

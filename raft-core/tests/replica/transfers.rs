@@ -1,6 +1,6 @@
 //! Transfers of a snapshot between two replicas with different options, over a perfect link.
 
-use raft_core::replica::Output;
+use raft_core::replica::{Output, SnapshotDone, SnapshotJob};
 use raft_core::wal::Chunk;
 use raft_core::{Body, Bytes, EntryId, Input, Options, RequestId, Session, Span};
 
@@ -51,7 +51,7 @@ impl Transfer {
             self.take_snapshot(2);
         }
         while !self.is_finished {
-            if self.receiver.replica.receiving().is_none() {
+            if self.receiver.replica.diagnostics().receiving.is_none() {
                 return Err("the receiver has given up");
             }
             let mut now = self.receiver.now + ROUND_TRIP;
@@ -61,7 +61,7 @@ impl Transfer {
             self.source.now = now;
             self.receiver.now = now;
             let outputs = self.source.tell(Input::Tick);
-            let deletes = |output: &_| matches!(output, Output::RetainSnapshots { .. });
+            let deletes = |output: &_| matches!(output, Output::Job(SnapshotJob::Retain(_)));
             if outputs.iter().any(deletes) {
                 return Err("the source has deleted the snapshot");
             }
@@ -90,15 +90,16 @@ impl Transfer {
             outputs.extend(self.source.receive(2, session, body));
         }
         for output in outputs {
-            let Output::ReadChunk(read) = output else {
+            let Output::Job(SnapshotJob::Read(read)) = output else {
                 continue;
             };
             let total = self.file.len() as u64;
             let length = read.bytes_max.min(total - read.offset);
             let bytes = self.file.slice(..usize::try_from(length).unwrap());
-            let chunk = Some(Chunk { total, bytes });
+            let chunk = Ok(Chunk { total, bytes });
             let source = &mut self.source;
-            let outputs = source.act(|replica, at| replica.chunk_read(at, &read, chunk));
+            let outputs =
+                source.act(|replica, at| replica.complete(at, SnapshotDone::Read(read, chunk)));
             for (_, session, body) in sent(&outputs) {
                 if matches!(body, Body::SnapshotChunk { .. }) {
                     let outputs = self.receiver.receive(2, session, body);
@@ -118,14 +119,16 @@ impl Transfer {
         for output in outputs {
             let receiver = &mut self.receiver;
             let further = match output {
-                Output::BeginReceive { id, .. } => {
-                    receiver.act(|replica, at| replica.receive_begun(at, id, 0))
-                }
-                Output::WriteChunk { id, offset, bytes } => {
+                Output::Job(SnapshotJob::BeginReceive(id, total)) => receiver.act(|replica, at| {
+                    replica.complete(at, SnapshotDone::ReceiveBegun(id, total, Ok(0)))
+                }),
+                Output::Job(SnapshotJob::Receive(id, offset, bytes)) => {
                     let end = offset + bytes.len() as u64;
-                    receiver.act(|replica, at| replica.chunk_written(at, id, end))
+                    receiver.act(|replica, at| {
+                        replica.complete(at, SnapshotDone::Received(id, Ok(end)))
+                    })
                 }
-                Output::FinishReceive { .. } => {
+                Output::Job(SnapshotJob::FinishReceive(_)) => {
                     self.is_finished = true;
                     continue;
                 }

@@ -54,10 +54,10 @@ impl<C: Command> StateMachine for Sink<C> {
     fn restore(&mut self, _: Serde<()>) {}
 }
 
-fn carrier<S: StateMachine>(outputs: &[Output<S>]) -> (Session, Body) {
-    let is_carrier =
+fn extension_in<S: StateMachine>(outputs: &[Output<S>]) -> (Session, Body) {
+    let is_extension =
         |(_, _, body): &(u64, Session, Body)| matches!(body, Body::SnapshotChunk { .. });
-    let (_, session, body) = sent(outputs).into_iter().find(is_carrier).unwrap();
+    let (_, session, body) = sent(outputs).into_iter().find(is_extension).unwrap();
     (session, body)
 }
 
@@ -72,8 +72,8 @@ fn results<C: Command, M: Command>(wrap: fn(New) -> C) -> Vec<Result<usize, Requ
         promised: Span(0),
         disk: DiskHealth::Healthy,
     };
-    let (session, question) = carrier(&leader.receive(2, LEADS, reply));
-    let (session, answer) = carrier(&member.receive(2, session, question));
+    let (session, question) = extension_in(&leader.receive(2, LEADS, reply));
+    let (session, answer) = extension_in(&member.receive(2, session, question));
     leader.receive(2, session, answer);
 
     let result = |command| {

@@ -1,6 +1,6 @@
 //! Agreements on versions: whose answers count, and what the leader learns about new members.
 
-use raft_core::replica::{Output, RequestError};
+use raft_core::replica::{Output, ReplicaInput, RequestError};
 use raft_core::{
     Action, AppendOutcome, Body, ChangeRefusal, Control, Index, Input, MemberChange,
     MembershipChange, NodeId, Options, Payload, Rejection, RequestId, Versions,
@@ -56,7 +56,10 @@ fn a_forwarded_change_has_the_versions_of_only_the_members_that_it_adds() {
     let mut subject = Subject::follower(Options::default(), Journal::default());
     let versions = subject.replica.known_versions();
     for node in [4, 5] {
-        subject.replica.introduce(member(node), versions);
+        subject.replica.report(
+            subject.now,
+            ReplicaInput::Introduced(member(node), versions),
+        );
     }
     let change = MembershipChange::new([MemberChange::AddLearner {
         member: member(5),

@@ -5,8 +5,8 @@ use std::ops::Range;
 use raft_core::replica::{Applied, Command, StateMachine};
 use raft_core::{EntryId, Index, Term};
 
-use crate::base::panics::{caught, quietly};
 use crate::judge::OUTSIDE_THE_LOG;
+use crate::panics::{caught, quietly};
 use crate::simulation::{Report, Runner, Simulation, Verdict};
 use crate::workload::coverage::Coverage;
 use crate::workload::erased::ErasedReply;

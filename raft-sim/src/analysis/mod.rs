@@ -4,5 +4,6 @@ mod check;
 pub(crate) mod schedule;
 pub(crate) mod shrink;
 pub(crate) mod story;
-pub mod sweep;
+#[cfg(feature = "cli")]
+pub(crate) mod sweep;
 pub(crate) mod timeline;

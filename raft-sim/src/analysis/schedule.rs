@@ -11,8 +11,9 @@ use raft_core::{Options, Span};
 use serde_json::Value;
 
 use super::shrink::Shrunk;
-use crate::base::draw::Draw;
+use crate::draw::Draw;
 use crate::events::step::{Line, LineError};
+use crate::events::trace::Trace;
 use crate::judge::Violation;
 use crate::simulation::{Plan, Profile, Scope, register_setup};
 use crate::workload::registers::{RegisterCommand, RegisterQuery, RegisterWorkload};
@@ -20,7 +21,7 @@ use crate::workload::{Request, Workload as _};
 use crate::world::WAL_OPTIONS;
 use crate::world::player::{Play, play};
 
-/// A cluster of registers, and the steps of a run.
+/// A cluster of registers, and the steps of a run, as `raft-sim shrink --schedule` writes them.
 ///
 /// ```
 /// let schedule = raft_sim::Schedule::parse("
@@ -42,9 +43,9 @@ pub struct Schedule {
     /// Id of the planted bug that the failure needs, in builds that contain planted bugs.
     pub plant: Option<String>,
     /// Requests of clients, by number.
-    pub requests: BTreeMap<u64, Request<RegisterCommand, RegisterQuery>>,
+    pub(crate) requests: BTreeMap<u64, Request<RegisterCommand, RegisterQuery>>,
     /// The steps.
-    pub lines: Vec<Line>,
+    pub(crate) lines: Vec<Line>,
 }
 
 /// A text that is not a schedule.
@@ -54,7 +55,7 @@ pub struct ScheduleError {
     /// Number of the line, from 1.
     pub line: usize,
     /// Reason.
-    pub error: LineError,
+    pub(crate) error: LineError,
 }
 
 /// Returns all options by name. A header may contain those that are numbers.
@@ -211,8 +212,7 @@ impl Schedule {
     }
 
     /// Plays the schedule to its end, or to the first violation.
-    #[must_use]
-    pub fn play(&self, trace: bool) -> Play {
+    pub(crate) fn play(&self, trace: bool) -> Play {
         let ask = |op, _: &_| self.requests.get(&op).cloned();
         Play::of(play(register_setup(&self.plan), &self.lines, trace, &ask))
     }
@@ -221,6 +221,18 @@ impl Schedule {
     #[must_use]
     pub fn violation(&self) -> Option<Violation> {
         self.play(false).violation
+    }
+
+    /// Plays the schedule and returns its events.
+    #[must_use]
+    pub fn trace(&self) -> Trace {
+        self.play(true).trace
+    }
+
+    /// Returns the number of steps.
+    #[must_use]
+    pub const fn step_count(&self) -> usize {
+        self.lines.len()
     }
 
     /// Plays the schedule in a test.

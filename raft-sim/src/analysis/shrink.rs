@@ -14,12 +14,12 @@ use raft_core::replica::StateMachine as _;
 use raft_core::{NodeId, Options, Span, Time};
 
 use super::schedule::Schedule;
-use crate::base::panics::quietly;
 use crate::events::class::EventClass;
 use crate::events::order::AdminCommand;
 use crate::events::step::{Line, Step};
 use crate::events::trace::Happening;
 use crate::judge::{Invariant, Violation};
+use crate::panics::quietly;
 use crate::simulation::{
     AGAIN, Asked, Course, Fault, FaultKind, Keep, Plan, REPETITIONS, Report, Runner,
     SMALL_SEGMENT_BYTES, Simulation, TURN, Target, register_setup,
@@ -44,7 +44,7 @@ pub struct Shrunk {
     pub requests: Vec<usize>,
     /// Remaining steps. Empty for a violated liveness invariant: a schedule with fewer steps violates it for a
     /// trivial reason. Also empty if no schedule repeats the violation.
-    pub lines: Vec<Line>,
+    pub(crate) lines: Vec<Line>,
     /// Number of events in the original run.
     pub events_before: u64,
     /// Number of attempts.
@@ -103,19 +103,7 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
     /// Shrinks the failure of a seed. Returns `None` if its run violates no invariant.
     #[must_use]
     pub fn shrink(&self, seed: u64) -> Option<Shrunk> {
-        self.shrink_with(seed, |_| {})
-    }
-
-    /// Shrinks like [`Simulation::shrink`], and reports the number of attempts so far.
-    #[must_use]
-    pub fn shrink_with(&self, seed: u64, mut progress: impl FnMut(u64)) -> Option<Shrunk> {
-        self.runner().shrink(seed, &mut progress)
-    }
-
-    /// Plays a schedule in a cluster configured by the plan, without the plan's faults and requests.
-    #[must_use]
-    pub fn play(&self, plan: &Plan, lines: &[Line], trace: bool) -> Play {
-        self.runner().play(plan, lines, trace)
+        self.runner().shrink(seed, &mut |_| {})
     }
 }
 

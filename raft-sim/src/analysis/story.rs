@@ -11,11 +11,11 @@ use raft_core::{NodeId, RoleKind, Time};
 
 use super::shrink::Shrunk;
 use super::timeline::Timeline;
-use crate::base::panics::quietly;
-use crate::base::text::{joined, shortened};
 use crate::events::class::EventClass;
 use crate::events::trace::{Happening, Trace};
+use crate::excerpts::{joined, shortened};
 use crate::judge::{OUTSIDE_THE_LOG, PART, Violation};
+use crate::panics::quietly;
 use crate::simulation::{Asked, Keep, Runner, Simulation};
 use crate::workload::Workload;
 use crate::world::player::Play;
@@ -113,7 +113,7 @@ impl Runner {
             return self.course(&shrunk.plan, Keep::SCHEDULE).requests;
         }
         let world = self.replayed(&shrunk.plan, &shrunk.lines, false);
-        world.requester.texts()
+        world.group.requester.texts()
     }
 }
 

@@ -9,7 +9,7 @@ use std::ops::Range;
 use raft_core::Span;
 use serde::{Deserialize, Serialize};
 
-use crate::base::hash::mix;
+use crate::hash::mix;
 use crate::judge::Violation;
 use crate::simulation::{
     GROUP, OPERATOR, Profile, Report, SHARED_LOG, Scope, Verdict, WITHOUT_NODES,
@@ -18,66 +18,66 @@ use crate::simulation::{
 /// The result of one run, written as a line of JSON.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Record {
+pub(crate) struct Record {
     /// Version of the simulator. A seed reproduces the same run only with the same version.
-    pub version: String,
+    pub(crate) version: String,
     /// Name of the [`Profile`] that faults were drawn from.
-    pub profile: String,
+    pub(crate) profile: String,
     /// Requested number of voters; `null` if each seed draws its own.
-    pub nodes_asked: Option<u64>,
+    pub(crate) nodes_asked: Option<u64>,
     /// Duration of the faults, in nanoseconds of simulated time.
-    pub time_ns: u64,
+    pub(crate) time_ns: u64,
     /// First seed of the whole sweep.
-    pub from: u64,
+    pub(crate) from: u64,
     /// End of the seeds of the whole sweep, exclusive.
-    pub to: u64,
+    pub(crate) to: u64,
     /// Id of the planted bug, in builds that contain planted bugs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub planted: Option<String>,
+    pub(crate) planted: Option<String>,
     /// Seed of this run.
-    pub seed: u64,
+    pub(crate) seed: u64,
     /// Number of voters.
-    pub nodes: u64,
+    pub(crate) nodes: u64,
     /// `clean`, `hollow` or `violation`.
-    pub verdict: String,
+    pub(crate) verdict: String,
     /// Violated invariant.
-    pub violation: Option<Broken>,
+    pub(crate) violation: Option<Broken>,
     /// Invariant violated after a fault that no protocol can mask.
-    pub excused: Option<Broken>,
+    pub(crate) excused: Option<Broken>,
     /// Number of events.
-    pub events: u64,
+    pub(crate) events: u64,
     /// Duration of the run, in nanoseconds of simulated time.
-    pub simulated_ns: u64,
+    pub(crate) simulated_ns: u64,
     /// Number of committed entries.
-    pub committed: u64,
+    pub(crate) committed: u64,
     /// Number of acknowledged requests.
-    pub acknowledged: u64,
+    pub(crate) acknowledged: u64,
     /// Number of elected leaders.
-    pub elections: u64,
+    pub(crate) elections: u64,
     /// Number of node starts, restarts included.
-    pub starts: u64,
+    pub(crate) starts: u64,
     /// Number of messages sent.
-    pub messages: u64,
+    pub(crate) messages: u64,
     /// Number of alerts and of halted nodes.
-    pub alerts: u64,
+    pub(crate) alerts: u64,
     /// Number of comparisons made by the invariant checker.
-    pub checks: u64,
+    pub(crate) checks: u64,
     /// Number of injected faults, by name.
-    pub hits: BTreeMap<String, u64>,
+    pub(crate) hits: BTreeMap<String, u64>,
     /// Hash of all events, in hexadecimal.
-    pub hash: String,
+    pub(crate) hash: String,
 }
 
 /// A violated invariant, written as a part of a JSON record.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Broken {
+pub(crate) struct Broken {
     /// Code of the invariant.
-    pub code: String,
+    pub(crate) code: String,
     /// Node that violated it.
-    pub node: Option<u64>,
+    pub(crate) node: Option<u64>,
     /// Description of the violation.
-    pub text: String,
+    pub(crate) text: String,
 }
 
 impl Broken {
@@ -92,8 +92,7 @@ impl Broken {
 
 impl Record {
     /// Creates the record of a run.
-    #[must_use]
-    pub fn new(
+    pub(crate) fn new(
         scope: &Scope,
         seeds: &Range<u64>,
         planted: Option<String>,
@@ -146,7 +145,7 @@ impl Record {
 
 /// An inconsistent set of records.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum SweepError {
+pub(crate) enum SweepError {
     /// Two records differ in more than their seed.
     #[error(
         "seed {one} and seed {other} belong to different sweeps: version, profile, nodes, time, seeds or bug differ"
@@ -175,7 +174,7 @@ pub enum SweepError {
 
 /// The results of many runs.
 #[derive(Clone, Debug, Default)]
-pub struct Sweep {
+pub(crate) struct Sweep {
     records: BTreeMap<u64, Record>,
 }
 
@@ -185,7 +184,7 @@ impl Sweep {
     /// # Errors
     ///
     /// If records belong to different sweeps, or two have the same seed.
-    pub fn new(records: impl IntoIterator<Item = Record>) -> Result<Self, SweepError> {
+    pub(crate) fn new(records: impl IntoIterator<Item = Record>) -> Result<Self, SweepError> {
         let mut sweep = Self::default();
         for record in records {
             let seed = record.seed;
@@ -207,7 +206,7 @@ impl Sweep {
     /// # Errors
     ///
     /// If seeds are missing: the first one, and how many others.
-    pub fn check_whole(&self) -> Result<(), SweepError> {
+    pub(crate) fn check_whole(&self) -> Result<(), SweepError> {
         let Some(first) = self.records.values().next() else {
             return Ok(());
         };
@@ -223,14 +222,13 @@ impl Sweep {
     }
 
     /// Returns the records, ordered by seed.
-    pub fn records(&self) -> impl Iterator<Item = &Record> {
+    pub(crate) fn records(&self) -> impl Iterator<Item = &Record> {
         self.records.values()
     }
 
     /// Returns the combined verdict: a violation if any run has one, hollow if all runs are; `None` without
     /// runs.
-    #[must_use]
-    pub fn verdict(&self) -> Option<Verdict> {
+    pub(crate) fn verdict(&self) -> Option<Verdict> {
         let verdicts = [Verdict::Violation, Verdict::Clean, Verdict::Hollow];
         verdicts
             .into_iter()
@@ -246,8 +244,7 @@ impl Sweep {
     }
 
     /// Returns a hash of all runs.
-    #[must_use]
-    pub fn hash(&self) -> u64 {
+    pub(crate) fn hash(&self) -> u64 {
         let hashes = self.records.values();
         let hashes = hashes.map(|record| u64::from_str_radix(&record.hash, 16).unwrap_or(0));
         hashes.fold(0, mix)
@@ -263,8 +260,7 @@ fn thousands(number: u64) -> String {
 }
 
 /// Formats a simulated duration in a readable unit.
-#[must_use]
-pub fn simulated(span: Span) -> String {
+pub(crate) fn simulated(span: Span) -> String {
     let seconds = span.0 / 1_000_000_000;
     match seconds {
         0..=599 => format!("{seconds} s"),

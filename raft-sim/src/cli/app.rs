@@ -1,4 +1,4 @@
-//! The program whose command line runs.
+//! The simulation behind a command line, and the name of its command.
 
 use std::fmt;
 
@@ -6,7 +6,7 @@ use crate::simulation::{Runner, Simulation};
 use crate::workload::registers::RegisterWorkload;
 
 /// A simulation, with the name of its command.
-pub struct Program {
+pub struct App {
     pub(super) name: String,
     /// Its settings apply unless an argument replaces them.
     pub(super) runner: Runner,
@@ -14,7 +14,7 @@ pub struct Program {
     pub(super) is_builtin: bool,
 }
 
-impl Program {
+impl App {
     /// Returns `raft-sim` itself.
     pub fn builtin() -> Self {
         Self {
@@ -25,7 +25,7 @@ impl Program {
     }
 }
 
-impl fmt::Debug for Program {
+impl fmt::Debug for App {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.name)
     }

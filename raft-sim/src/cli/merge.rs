@@ -2,9 +2,9 @@
 
 use std::path::PathBuf;
 
-use crate::sweep::{Record, Sweep};
+use crate::analysis::sweep::{Record, Sweep};
 
-use super::{Ending, Failure, Program};
+use super::{App, Ending, Failure};
 
 /// Combine the records of shards into the summary of the whole sweep
 ///
@@ -20,14 +20,14 @@ pub struct Arguments {
     json: bool,
 }
 
-pub fn run(program: &Program, arguments: &Arguments) -> Result<Ending, Failure> {
+pub fn run(app: &App, arguments: &Arguments) -> Result<Ending, Failure> {
     let mut records: Vec<Record> = Vec::new();
     for path in &arguments.files {
         let text = super::read(path)?;
         let lines = text.lines().zip(1_u64..);
         for (line, number) in lines.filter(|(line, _)| !line.trim().is_empty()) {
             let path = path.display();
-            let expected = format!("a record of {} run --json", program.name);
+            let expected = format!("a record of {} run --json", app.name);
             let told = |error| format!("{path} line {number}: expected {expected}: {error}");
             let record = serde_json::from_str(line).map_err(told);
             records.push(record.map_err(Failure::Usage)?);
@@ -35,5 +35,5 @@ pub fn run(program: &Program, arguments: &Arguments) -> Result<Ending, Failure> 
     }
     let sweep = Sweep::new(records).map_err(Failure::usage)?;
     sweep.check_whole().map_err(Failure::usage)?;
-    super::run::show(program, &sweep, arguments.json, "")
+    super::run::show(app, &sweep, arguments.json, "")
 }

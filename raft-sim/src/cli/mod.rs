@@ -2,10 +2,10 @@
 //!
 //! Only [`Simulation::main`](crate::Simulation::main) is part of the API. The rest is public for the binary `raft-sim`.
 
+mod app;
 pub mod files;
 pub mod merge;
 mod own_workload;
-mod program;
 pub mod replay;
 pub mod run;
 pub mod scope;
@@ -18,8 +18,8 @@ use std::panic::AssertUnwindSafe;
 use std::path::Path;
 use std::process::ExitCode;
 
+pub use self::app::App;
 pub use self::files::{print, write};
-pub use self::program::Program;
 
 /// The exit code for an argument or an input that cannot be used.
 pub const USAGE: u8 = 2;
@@ -88,7 +88,7 @@ pub fn lines(prefix: &str, items: impl IntoIterator<Item = impl Display>) -> Str
 }
 
 /// Runs a subcommand, prints its error, and returns its exit code.
-pub fn execute(program: &Program, work: &dyn Fn() -> Result<Ending, Failure>) -> ExitCode {
+pub fn execute(app: &App, work: &dyn Fn() -> Result<Ending, Failure>) -> ExitCode {
     // Print no panic messages: panics inside a run are caught and reported as violations.
     std::panic::set_hook(Box::new(|_| {}));
     let work = || {
@@ -107,7 +107,7 @@ pub fn execute(program: &Program, work: &dyn Fn() -> Result<Ending, Failure>) ->
             let text = panic.downcast_ref::<String>().map(String::as_str);
             let text = text.or_else(|| panic.downcast_ref::<&str>().copied());
             let text = text.unwrap_or("no message");
-            let cause = if program.is_builtin {
+            let cause = if app.is_builtin {
                 "internal error (please report it)"
             } else {
                 "a panic outside of a run"
@@ -115,6 +115,6 @@ pub fn execute(program: &Program, work: &dyn Fn() -> Result<Ending, Failure>) ->
             (1, format!("{cause}: {text}"))
         }
     };
-    eprintln!("{}: {text}", program.name);
+    eprintln!("{}: {text}", app.name);
     ExitCode::from(code)
 }

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use clap::{Command, CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use super::text::number;
-use super::{Ending, Failure, Program, execute, files, merge, replay, run, scope, shrink, view};
+use super::{App, Ending, Failure, execute, files, merge, replay, run, scope, shrink, view};
 use crate::simulation::{Runner, Simulation};
 use crate::workload::Workload;
 
@@ -68,19 +68,19 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
 fn main(runner: Runner) -> ExitCode {
     // The commands that a sweep suggests begin as this one was typed.
     let typed = std::env::args_os().next().unwrap_or_default();
-    let program = Program {
+    let app = App {
         name: typed.to_string_lossy().into_owned(),
         runner,
         is_builtin: false,
     };
     let arguments = Arguments::from_arg_matches(&command().get_matches());
     let verb = arguments.unwrap_or_else(|error| error.exit()).verb;
-    execute(&program, &|| match &verb {
-        Verb::Run(arguments) => run::run(&program, arguments),
-        Verb::Merge(arguments) => merge::run(&program, arguments),
-        Verb::Replay(arguments) => replay::run(&program, arguments),
-        Verb::View(arguments) => view::run(&program, arguments),
-        Verb::Shrink(arguments) => shrink_seed(&program, arguments),
+    execute(&app, &|| match &verb {
+        Verb::Run(arguments) => run::run(&app, arguments),
+        Verb::Merge(arguments) => merge::run(&app, arguments),
+        Verb::Replay(arguments) => replay::run(&app, arguments),
+        Verb::View(arguments) => view::run(&app, arguments),
+        Verb::Shrink(arguments) => shrink_seed(&app, arguments),
     })
 }
 
@@ -101,9 +101,9 @@ fn command() -> Command {
         .mut_subcommand("merge", takes_records)
 }
 
-fn shrink_seed(program: &Program, arguments: &ShrinkArguments) -> Result<Ending, Failure> {
+fn shrink_seed(app: &App, arguments: &ShrinkArguments) -> Result<Ending, Failure> {
     files::announce([arguments.html.as_ref()])?;
-    let runner = arguments.scope.runner(program)?.enter();
+    let runner = arguments.scope.runner(app)?.enter();
     let Some(shrunk) = shrink::shrink_showing_attempts(&runner, arguments.seed) else {
         return Ok(Ending::NothingProved);
     };

@@ -6,7 +6,7 @@ use crate::{Happening, Schedule, Trace, Violation};
 use raft_core::NodeId;
 
 use super::text::{List, list_of};
-use super::{Ending, Failure, Program, files, scope, text};
+use super::{App, Ending, Failure, files, scope, text};
 
 /// The run to replay: a seed or a schedule file.
 #[derive(Clone, Debug)]
@@ -42,10 +42,10 @@ impl Seen {
 }
 
 impl Source {
-    pub(super) fn see(&self, program: &Program, scope: &scope::Arguments) -> Result<Seen, Failure> {
+    pub(super) fn see(&self, app: &App, scope: &scope::Arguments) -> Result<Seen, Failure> {
         match self {
             Self::Seed(seed) => {
-                let simulation = scope.runner(program)?.enter();
+                let simulation = scope.runner(app)?.enter();
                 let (report, trace) = simulation.trace(*seed);
                 let text = report.to_string();
                 Ok(Seen {
@@ -56,7 +56,7 @@ impl Source {
                     violation: report.violation,
                 })
             }
-            Self::File(path) if !program.is_builtin => Err(Failure::Usage(format!(
+            Self::File(path) if !app.is_builtin => Err(Failure::Usage(format!(
                 "expected a seed, found {}",
                 path.display()
             ))),
@@ -154,12 +154,12 @@ impl Arguments {
 }
 
 /// Writes a recording of each process, numbered in the order in which the processes ended.
-fn record(program: &Program, arguments: &Arguments, folder: &Path) -> Result<(), Failure> {
+fn record(app: &App, arguments: &Arguments, folder: &Path) -> Result<(), Failure> {
     let Source::Seed(seed) = arguments.source else {
         let text = "only runs of a seed can be recorded, not schedules";
         return Err(Failure::Usage(text.to_string()));
     };
-    let simulation = arguments.scope.runner(program)?.enter();
+    let simulation = arguments.scope.runner(app)?.enter();
     let (_, recordings) = simulation.recordings(seed, RECORDING_BYTES);
     std::fs::create_dir_all(folder).map_err(|error| Failure::writing(folder, &error))?;
     for (number, (node, file)) in recordings.iter().enumerate() {
@@ -169,11 +169,11 @@ fn record(program: &Program, arguments: &Arguments, folder: &Path) -> Result<(),
     Ok(())
 }
 
-pub fn run(program: &Program, arguments: &Arguments) -> Result<Ending, Failure> {
+pub fn run(app: &App, arguments: &Arguments) -> Result<Ending, Failure> {
     if let Some(folder) = &arguments.record {
-        record(program, arguments, folder)?;
+        record(app, arguments, folder)?;
     }
-    let seen = arguments.source.see(program, &arguments.scope)?;
+    let seen = arguments.source.see(app, &arguments.scope)?;
     let to = arguments.to.unwrap_or(u64::MAX);
     let events = seen.trace.events.iter().filter(|event| {
         let millis = event.at.0 / 1_000_000;

@@ -5,14 +5,14 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Mutex, PoisonError};
 
-use crate::sweep::{Record, Sweep, simulated};
+use crate::analysis::sweep::{Record, Sweep, simulated};
 use crate::{Coverage, Report, Verdict};
 use indicatif::{ProgressBar, ProgressStyle};
 use raft_core::Span;
 use rayon::iter::{IntoParallelIterator, ParallelIterator as _};
 
 use super::text::{number, whole};
-use super::{Ending, Failure, Program, scope};
+use super::{App, Ending, Failure, scope};
 
 /// Run many seeds, and print a summary
 ///
@@ -107,11 +107,11 @@ impl Done {
     }
 }
 
-pub fn run(program: &Program, arguments: &Arguments) -> Result<Ending, Failure> {
+pub fn run(app: &App, arguments: &Arguments) -> Result<Ending, Failure> {
     let single = arguments.seed.map(|seed| seed..seed.saturating_add(1));
     let seeds = single.unwrap_or(arguments.seeds.clone());
     let own: Vec<u64> = arguments.shard.pick(seeds.clone());
-    let runner = arguments.scope.runner(program)?;
+    let runner = arguments.scope.runner(app)?;
     let planted = arguments.scope.planting.planted();
     let bar = progress(own.len() as u64, "seeds, {per_sec}, {msg}");
     let done = Done::default();
@@ -131,12 +131,12 @@ pub fn run(program: &Program, arguments: &Arguments) -> Result<Ending, Failure> 
     eprintln!("{simulated} simulated in {:.1?}: {rates}", bar.elapsed());
     let sweep = Sweep::new(records).map_err(Failure::own)?;
     let ending = show(
-        program,
+        app,
         &sweep,
         arguments.json,
         arguments.scope.unrecorded_flags(),
     )?;
-    if program.is_builtin || ending == Ending::Broken {
+    if app.is_builtin || ending == Ending::Broken {
         return Ok(ending);
     }
     let coverage = coverage
@@ -196,16 +196,11 @@ pub fn print_json(record: impl serde::Serialize) -> Result<(), Failure> {
 }
 
 /// Prints a sweep and returns its result. The commands for its violations end with `flags`.
-pub(super) fn show(
-    program: &Program,
-    sweep: &Sweep,
-    json: bool,
-    flags: &str,
-) -> Result<Ending, Failure> {
+pub(super) fn show(app: &App, sweep: &Sweep, json: bool, flags: &str) -> Result<Ending, Failure> {
     if json {
         sweep.records().try_for_each(print_json)?;
     } else {
-        super::print(&sweep.summary(&program.name, flags).to_string());
+        super::print(&sweep.summary(&app.name, flags).to_string());
     }
     Ok(match sweep.verdict() {
         Some(Verdict::Violation) => Ending::Broken,

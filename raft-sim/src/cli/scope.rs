@@ -3,7 +3,7 @@
 use raft_core::Span;
 
 use super::text::{number, time};
-use super::{Failure, Program};
+use super::{App, Failure};
 use crate::simulation::{Profile, Runner};
 
 /// The fewest and the most groups, unless the program sets them.
@@ -49,9 +49,9 @@ pub struct Arguments {
 
 impl Arguments {
     /// Returns the simulation of a program, with the settings of these arguments.
-    pub(super) fn runner(&self, program: &Program) -> Result<Runner, Failure> {
+    pub(super) fn runner(&self, app: &App) -> Result<Runner, Failure> {
         self.planting.plant()?;
-        let mut runner = program.runner.clone();
+        let mut runner = app.runner.clone();
         let settings = &mut runner.settings;
         settings.scope.nodes = self.nodes.or(settings.scope.nodes);
         settings.scope.time = self.time.unwrap_or(settings.scope.time);

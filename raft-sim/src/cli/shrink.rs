@@ -7,7 +7,7 @@ use crate::{Schedule, Shrunk, Violation};
 use indicatif::ProgressBar;
 
 use super::replay::{Source, read_schedule};
-use super::{Ending, Failure, Program, files, scope};
+use super::{App, Ending, Failure, files, scope};
 
 /// Reduce a failing run to a minimal one
 ///
@@ -31,10 +31,10 @@ pub struct Arguments {
     schedule: Option<PathBuf>,
 }
 
-pub fn run(program: &Program, arguments: &Arguments) -> Result<Ending, Failure> {
+pub fn run(app: &App, arguments: &Arguments) -> Result<Ending, Failure> {
     files::announce([arguments.emit_test.as_ref(), arguments.schedule.as_ref()])?;
     match &arguments.source {
-        Source::Seed(seed) => shrink_seed(program, arguments, *seed),
+        Source::Seed(seed) => shrink_seed(app, arguments, *seed),
         Source::File(path) => shrink_file(arguments, path),
     }
 }
@@ -81,8 +81,8 @@ pub(super) fn shrink_showing_attempts(runner: &Runner, seed: u64) -> Option<Shru
     shrunk
 }
 
-fn shrink_seed(program: &Program, arguments: &Arguments, seed: u64) -> Result<Ending, Failure> {
-    let simulation = arguments.scope.runner(program)?.enter();
+fn shrink_seed(app: &App, arguments: &Arguments, seed: u64) -> Result<Ending, Failure> {
+    let simulation = arguments.scope.runner(app)?.enter();
     let Some(shrunk) = shrink_showing_attempts(&simulation, seed) else {
         return Ok(Ending::NothingProved);
     };

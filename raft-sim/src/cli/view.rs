@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use crate::Timeline;
 
 use super::replay::Source;
-use super::{Ending, Failure, Program, files, scope};
+use super::{App, Ending, Failure, files, scope};
 
 /// Draw the timeline of a run as an HTML page
 ///
@@ -25,9 +25,9 @@ pub struct Arguments {
     html: PathBuf,
 }
 
-pub fn run(program: &Program, arguments: &Arguments) -> Result<Ending, Failure> {
+pub fn run(app: &App, arguments: &Arguments) -> Result<Ending, Failure> {
     files::announce([Some(&arguments.html)])?;
-    let seen = arguments.source.see(program, &arguments.scope)?;
+    let seen = arguments.source.see(app, &arguments.scope)?;
     let page = Timeline {
         title: &seen.title,
         subtitle: &seen.subtitle,

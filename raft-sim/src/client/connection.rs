@@ -7,12 +7,12 @@ use raft_core::{NodeId, Span};
 
 use super::conversions::Conversions;
 use super::environment::Environment;
-use super::mishap::{Mishap, NODES};
+use super::fault::{CallFault, NODES};
 use super::outage::Aim;
 use super::shared_site::SharedSite;
 use super::site::{Answer, Message, Outcome, Site};
-use crate::base::draw::Draw;
-use crate::base::text::shortened;
+use crate::draw::Draw;
+use crate::excerpts::shortened;
 use crate::workload::coverage::Coverage;
 use crate::workload::machine::Machine;
 use crate::workload::upgrade::VersionedMachine;
@@ -59,7 +59,7 @@ impl<S: Machine + 'static> Connection<S> {
         }
     }
 
-    /// Allows a further mishap: a reply is lost, and all sessions expire before the client tries again.
+    /// Allows a further call fault: a reply is lost, and all sessions expire before the client tries again.
     #[must_use]
     pub fn with_expiring_sessions(self) -> Self {
         self.site.borrow_mut().allow_expiry();
@@ -84,7 +84,7 @@ impl<S: Machine + 'static> Connection<S> {
         self.wait(self.send(node, Request::Query(query)), timeout)
     }
 
-    /// Registers a session, for a [`ClientSession`](raft_core::replica::ClientSession).
+    /// Registers a session.
     ///
     /// # Errors
     ///
@@ -142,7 +142,7 @@ impl<S: Machine + 'static> Connection<S> {
     /// see [`Environment::settle`]. The function must not use the connection or the environment.
     pub fn inspect<T>(&self, inspect: impl FnOnce(&S) -> T) -> T {
         let site = self.site.borrow();
-        let original = site.run.cluster.world.judge.machines.original();
+        let original = site.run.cluster.world.group.judge.machines.original();
         inspect(self.conversions.machine(original))
     }
 
@@ -152,17 +152,17 @@ impl<S: Machine + 'static> Connection<S> {
             "expected a node from 1 to {NODES}, found {node}"
         );
         let sessions_expire = self.site.borrow().sessions_expire;
-        let draw = |draw: &mut Draw, percent| Mishap::draw(draw, percent, sessions_expire);
+        let draw = |draw: &mut Draw, percent| CallFault::draw(draw, percent, sessions_expire);
         // A lost reply outlasts any timeout.
         let has_deadlines = self.site.borrow().has_deadlines();
         let draw_outage = |draw: &mut Draw, aim| {
             let is_reply = draw.percent(50);
-            (aim == Aim::Deadlines && has_deadlines).then_some(Mishap::Overdue { is_reply })
+            (aim == Aim::Deadlines && has_deadlines).then_some(CallFault::Overdue { is_reply })
         };
-        let (number, mishap) = self
+        let (number, fault) = self
             .environment
             .next_request([5, 20, 40], &draw, &draw_outage);
-        self.site.borrow_mut().send(number, node, message, mishap);
+        self.site.borrow_mut().send(number, node, message, fault);
         Ticket(number)
     }
 

@@ -13,13 +13,13 @@ use raft_core::{Bytes, Options, Span, Time};
 
 use super::connection::Connection;
 use super::conversions::Conversions;
-use super::mishap::{Cause, MISHAPS, Mishap, NODES, OUTAGES, RequestKey};
+use super::fault::{CALL_FAULTS, CallFault, Cause, NODES, OUTAGES, RequestKey};
 use super::outage::{Aim, Outages};
 use super::shared_site::SharedSite;
 use super::site::{AnySite, Site, WAY};
 use super::tasks::{MAIN, Tasks};
-use crate::base::draw::Draw;
-use crate::base::text::joined;
+use crate::draw::Draw;
+use crate::excerpts::joined;
 use crate::judge::{Invariant, Violation};
 use crate::simulation::{Asked, Keep, MILLI, READY, Runner, Simulation, TURN, Target};
 use crate::workload::coverage::{Coverage, Fact};
@@ -53,7 +53,7 @@ struct State {
     /// The options of all clusters, if the user has set them.
     options: Option<Options>,
     outages: Outages,
-    /// A fuzzer's input, and the part of it that no mishap has used yet.
+    /// A fuzzer's input, and the part of it that no call fault has used yet.
     input: Option<(Bytes, Draw)>,
     /// The random numbers of each task.
     draws: IdMap<usize, Draw>,
@@ -78,7 +78,7 @@ struct State {
 pub(super) struct Settings {
     pub(super) time_max: Span,
     pub(super) options: Option<Options>,
-    /// The input of a fuzzer, if that determines the mishaps.
+    /// The input of a fuzzer, if that determines the call faults.
     pub(super) input: Option<Bytes>,
 }
 
@@ -137,7 +137,7 @@ impl Environment {
         let task = state.tasks.running.unwrap_or(MAIN);
         draw(state.draws.get_or_insert_with(task, || {
             let mut own = Draw::new(state.seed, (task as u64) << 52);
-            // Mishaps take a fuzzer's input from its start, and tasks from its end.
+            // Call faults take a fuzzer's input from its start, and tasks from its end.
             *own.input() = state
                 .input
                 .iter()
@@ -243,14 +243,14 @@ impl Environment {
         site
     }
 
-    /// Returns the number and the mishap of the next request. The seed picks one of the `percents` of requests that `draw` gives a mishap.
+    /// Returns the number and the call fault of the next request. The seed picks one of the `percents` of requests that `draw` gives a call fault.
     /// In some seeds, `draw_outage` gives one to a part of the others.
     pub(super) fn next_request(
         &self,
         percents: [u64; 3],
-        draw: &dyn Fn(&mut Draw, u64) -> Option<Mishap>,
-        draw_outage: &dyn Fn(&mut Draw, Aim) -> Option<Mishap>,
-    ) -> (usize, Option<Mishap>) {
+        draw: &dyn Fn(&mut Draw, u64) -> Option<CallFault>,
+        draw_outage: &dyn Fn(&mut Draw, Aim) -> Option<CallFault>,
+    ) -> (usize, Option<CallFault>) {
         let state = &mut *self.0.borrow_mut();
         let number = state.sent;
         state.sent += 1;
@@ -264,32 +264,32 @@ impl Environment {
         *requests += 1;
         if state.is_given {
             let given = state.causes.iter().find_map(|(_, cause)| match cause {
-                Cause::Mishap(of, mishap) if *of == key => Some(mishap.clone()),
-                Cause::Mishap(..) | Cause::Load(..) => None,
+                Cause::CallFault(of, fault) if *of == key => Some(fault.clone()),
+                Cause::CallFault(..) | Cause::Load(..) => None,
             });
             return (number, given);
         }
-        let mishap = match &mut state.input {
-            // A request without a mishap takes one byte.
+        let fault = match &mut state.input {
+            // A request without a call fault takes one byte.
             Some((_, rest)) => (!rest.input().is_empty() && rest.below(4) == 3)
                 .then(|| draw(rest, 100))
                 .flatten(),
             None => draw(
-                &mut Draw::new(state.seed, key.stream(MISHAPS)),
-                Draw::new(state.seed, MISHAPS).pick(&percents),
+                &mut Draw::new(state.seed, key.stream(CALL_FAULTS)),
+                Draw::new(state.seed, CALL_FAULTS).pick(&percents),
             ),
         };
         let mut outage = Draw::new(state.seed, key.stream(OUTAGES));
         let aim = state
             .outages
             .draw(state.now, &mut Draw::new(state.seed, OUTAGES), &mut outage);
-        let mishap = mishap.or_else(|| draw_outage(&mut outage, aim?));
+        let fault = fault.or_else(|| draw_outage(&mut outage, aim?));
         state.causes.extend(
-            mishap
+            fault
                 .clone()
-                .map(|mishap| (state.now, Cause::Mishap(key, mishap))),
+                .map(|fault| (state.now, Cause::CallFault(key, fault))),
         );
-        (number, mishap)
+        (number, fault)
     }
 
     /// Returns the end of a wait. Even the shortest takes time, so that a client that polls reaches its time limit.

@@ -1,27 +1,27 @@
-//! Mishaps: what happens to a request of the client, besides being answered.
+//! Call faults: what happens to a request of the client, besides being answered.
 
 use std::fmt;
 
 use raft_core::Span;
 
-use crate::base::draw::Draw;
+use crate::draw::Draw;
 use crate::simulation::{FaultKind, TOLERATED};
 
 /// The number of nodes of each cluster.
 pub(super) const NODES: u64 = 3;
 
-/// The random streams of mishaps: one for each request. Workloads use the streams from 1 on.
-pub(super) const MISHAPS: u64 = 1 << 49;
+/// The random streams of call faults: one for each request. Workloads use the streams from 1 on.
+pub(super) const CALL_FAULTS: u64 = 1 << 49;
 /// The same for outages.
 pub(super) const OUTAGES: u64 = 1 << 51;
 
-/// The first requests to which shrinking moves a mishap.
+/// The first requests to which shrinking moves a call fault.
 const MOVES_MAX: usize = 40;
-/// The most retries that shrinking attributes to one mishap.
+/// The most retries that shrinking attributes to one call fault.
 const RETRIES_MAX: usize = 8;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Mishap {
+pub(super) enum CallFault {
     LostRequest,
     LostReply,
     /// The reply is lost, and all sessions end.
@@ -39,13 +39,13 @@ pub(super) enum Mishap {
         after: Span,
         lasts: Span,
     },
-    /// The mishap of a call of a remote client.
-    Remote(RemoteMishap),
+    /// The fault of a call of a remote client.
+    Remote(RemoteFault),
 }
 
-/// The mishap of a call of a remote client.
+/// The fault of a call of a remote client.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum RemoteMishap {
+pub(super) enum RemoteFault {
     /// The command has so many more bytes.
     LargeCommand(u64),
     /// Once the command is applied, its reply is lost, and its session expires before the client is back.
@@ -108,7 +108,7 @@ pub(super) enum Disturbance {
     Lag,
 }
 
-/// Names a request by its place in its task, so that the requests of other tasks do not move its mishap.
+/// Names a request by its place in its task, so that the requests of other tasks do not move its call fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct RequestKey {
     pub(super) task: usize,
@@ -125,16 +125,16 @@ impl RequestKey {
 /// A possible cause of a failure, which shrinking can remove.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Cause {
-    Mishap(RequestKey, Mishap),
+    CallFault(RequestKey, CallFault),
     /// A request of the workload of the cluster with this number.
     Load(usize, u64),
 }
 
-impl Mishap {
-    /// Draws a mishap for this share of the requests.
+impl CallFault {
+    /// Draws a fault for this share of the requests.
     pub(super) fn draw(draw: &mut Draw, percent: u64, sessions_expire: bool) -> Option<Self> {
         let delay = Span::from_millis(draw.pick(&[50, 300, 1_500, 6_000, 30_000]));
-        let mishap = match draw.below(8) {
+        let fault = match draw.below(8) {
             0 => Self::LostRequest,
             1 if sessions_expire => Self::Expiry,
             1 | 2 => Self::LostReply,
@@ -148,10 +148,10 @@ impl Mishap {
                 lasts: Span::from_millis(draw.pick(&[100, 1_000, 8_000])),
             },
         };
-        draw.percent(percent).then_some(mishap)
+        draw.percent(percent).then_some(fault)
     }
 
-    /// Returns the time for which the mishap of a connection lasts.
+    /// Returns the time for which the call fault of a connection lasts.
     pub(super) const fn length(&self) -> Span {
         match self {
             Self::LateRequest(length)
@@ -166,7 +166,7 @@ impl Mishap {
     }
 }
 
-impl fmt::Display for Mishap {
+impl fmt::Display for CallFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::LostRequest => f.write_str("the request is lost"),
@@ -176,26 +176,26 @@ impl fmt::Display for Mishap {
             Self::LateReply(by) => write!(f, "the reply is {} ms late", by.0 / 1_000_000),
             Self::Overdue { .. } => f.write_str("it outlasts a deadline"),
             Self::Fault { kind, .. } => write!(f, "a fault follows ({})", kind.name()),
-            Self::Remote(mishap) => write!(f, "{mishap:?}"),
+            Self::Remote(fault) => write!(f, "{fault:?}"),
         }
     }
 }
 
-/// Returns the causes with one mishap moved to each earlier request of its task that has none, the earliest first.
+/// Returns the causes with one call fault moved to each earlier request of its task that has none, the earliest first.
 pub(super) fn earlier(causes: &[Cause], place: usize) -> Vec<Vec<Cause>> {
-    let Cause::Mishap(key, mishap) = &causes[place] else {
+    let Cause::CallFault(key, fault) = &causes[place] else {
         return Vec::new();
     };
     let keys = (0..key.request.min(MOVES_MAX)).map(|request| RequestKey { request, ..*key });
     let free = keys.filter(|key| {
         !causes
             .iter()
-            .any(|cause| matches!(cause, Cause::Mishap(taken, _) if taken == key))
+            .any(|cause| matches!(cause, Cause::CallFault(taken, _) if taken == key))
     });
     free.map(|key| {
         [
             &causes[..place],
-            &[Cause::Mishap(key, mishap.clone())],
+            &[Cause::CallFault(key, fault.clone())],
             &causes[place + 1..],
         ]
         .concat()
@@ -203,16 +203,16 @@ pub(super) fn earlier(causes: &[Cause], place: usize) -> Vec<Vec<Cause>> {
     .collect()
 }
 
-/// Returns the causes without one mishap, and with the later ones of its task on earlier requests. It may have mattered only by the
+/// Returns the causes without one call fault, and with the later ones of its task on earlier requests. It may have mattered only by the
 /// retries that it caused.
 pub(super) fn without_retries(causes: &[Cause], place: usize) -> Vec<Vec<Cause>> {
-    let Cause::Mishap(removed, _) = causes[place] else {
+    let Cause::CallFault(removed, _) = causes[place] else {
         return Vec::new();
     };
     let shifted = |retries: usize| {
         let mut rest = [&causes[..place], &causes[place + 1..]].concat();
         for cause in &mut rest {
-            if let Cause::Mishap(key, _) = cause
+            if let Cause::CallFault(key, _) = cause
                 && key.task == removed.task
                 && key.request > removed.request
             {

@@ -1,7 +1,7 @@
 //! Your own client code in the simulation: it sends requests, waits, times out and retries, against one or several clusters.
 //!
 //! The client is an ordinary function. Its calls block, while the clusters run on simulated time. A seed determines the
-//! mishaps of its requests: a request or a reply is lost or late, or a fault strikes the cluster as the request arrives.
+//! faults of its calls: a request or a reply is lost or late, or the cluster has a fault as the request arrives.
 //!
 //! ```
 //! use raft_core::{NodeId, Span};
@@ -41,7 +41,7 @@
 mod connection;
 mod conversions;
 mod environment;
-mod mishap;
+mod fault;
 mod outage;
 mod remote;
 mod shared_site;
@@ -57,13 +57,13 @@ use raft_core::{Bytes, Options, Span};
 pub use self::connection::{CallError, Connection, Ticket};
 pub use self::environment::Environment;
 use self::environment::Settings;
-use self::mishap::Cause;
+use self::fault::Cause;
 pub use self::remote::{Pending, RemoteClient, RemoteCluster};
 pub use self::tasks::TaskHandle;
 use crate::analysis::shrink::minimize;
 use crate::analysis::story::title;
-use crate::base::panics::{self, quietly};
 use crate::judge::{Invariant, Violation};
+use crate::panics::{self, quietly};
 use crate::simulation::{Keep, REPETITIONS, assert_usable};
 pub use crate::workload::RemoteMachine;
 use crate::workload::coverage::Coverage;
@@ -163,8 +163,8 @@ impl<F: Fn(&Environment) -> Result<(), String>> ClientSimulation<F> {
         }
     }
 
-    /// Executes the run of a seed. If it fails, removes the mishaps and other clients' requests that the failure does not
-    /// need, and moves the remaining mishaps to the earliest requests. Its story omits the calls that only repeat others.
+    /// Executes the run of a seed. If it fails, removes the call faults and other clients' requests that the failure does not
+    /// need, and moves the remaining call faults to the earliest requests. Its story omits the calls that only repeat others.
     #[must_use]
     pub fn shrink(&self, seed: u64) -> Option<ClientFailure> {
         self.pass_or_shrink(seed).err()
@@ -199,9 +199,9 @@ impl<F: Fn(&Environment) -> Result<(), String>> ClientSimulation<F> {
         };
         let mut causes = minimize(first.causes(), &mut fails);
         for variants in [
-            mishap::without_retries,
-            mishap::earlier,
-            mishap::without_retries,
+            fault::without_retries,
+            fault::earlier,
+            fault::without_retries,
         ] {
             let mut place = 0;
             while place < causes.len() {
@@ -248,7 +248,7 @@ impl<F: Fn(&Environment) -> Result<(), String>> ClientSimulation<F> {
         coverage.assert_reached(&seeds);
     }
 
-    /// Executes the run that a fuzzer's input determines: its seed, the mishaps, and the numbers that the client draws. This is a whole
+    /// Executes the run that a fuzzer's input determines: its seed, the call faults, and the numbers that the client draws. This is a whole
     /// fuzz target. A test can call it with a saved input.
     ///
     /// # Panics
@@ -273,7 +273,7 @@ impl<F: Fn(&Environment) -> Result<(), String>> ClientSimulation<F> {
         }
     }
 
-    /// Runs the client with the mishaps of the seed, or with the given causes only. Returns its surroundings at the end.
+    /// Runs the client with the call faults of the seed, or with the given causes only. Returns its surroundings at the end.
     fn attempt(
         &self,
         seed: u64,

@@ -1,4 +1,4 @@
-//! Outages: mishaps that outlast the timeout of a call, or the deadlines of the state machine.
+//! Outages: call faults that outlast the timeout of a call, or the deadlines of the state machine.
 //!
 //! An idle cluster still has events, so a long outage is expensive. Only some seeds have them.
 //!
@@ -9,7 +9,7 @@ use std::rc::Rc;
 
 use raft_core::{Options, Span, Time};
 
-use crate::base::draw::Draw;
+use crate::draw::Draw;
 use crate::simulation::Run;
 use crate::workload::coverage::Coverage;
 use crate::workload::erased::ErasedMachine;
@@ -151,7 +151,11 @@ pub(super) fn note_deadlines(
     has_outlasted: bool,
     coverage: &mut Coverage,
 ) {
-    let mut machines = run.cluster.worlds().map(|world| &world.judge.machines);
+    let mut machines = run
+        .cluster
+        .world
+        .groups()
+        .map(|group| &group.judge.machines);
     if machines.any(|machines| !machines.deadline_distances().is_empty()) {
         let outcome = "an outage beyond the longest deadline of the state machine";
         coverage.note_outcome(outcome, has_outlasted);

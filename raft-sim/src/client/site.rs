@@ -9,13 +9,13 @@ use raft_core::replica::{Serial, SessionId};
 use raft_core::{NodeId, RequestId, Span, Time};
 
 use super::connection::CallError;
-use super::mishap::Mishap;
+use super::fault::CallFault;
 use super::outage::{Outages, note_deadlines};
 use super::story::{Story, ToldCall};
 use crate::analysis::story;
-use crate::base::text::shortened;
 use crate::events::order::AdminCommand;
 use crate::events::trace::Happening;
+use crate::excerpts::shortened;
 use crate::judge::Violation;
 use crate::simulation::{Fault, Run, Target};
 use crate::workload::Request;
@@ -49,7 +49,7 @@ pub(super) struct Call {
     sent: Time,
     node: NodeId,
     text: String,
-    mishap: Option<Mishap>,
+    fault: Option<CallFault>,
     request: Option<RequestId>,
     /// The outcome, with the time at which it reaches the client.
     pub(super) outcome: Option<(Time, Outcome)>,
@@ -117,7 +117,7 @@ impl Site {
         number: usize,
         node: NodeId,
         message: Message,
-        mut mishap: Option<Mishap>,
+        mut fault: Option<CallFault>,
     ) {
         let sent = self.run.cluster.now();
         let text = match &message {
@@ -129,47 +129,54 @@ impl Site {
             Message::Register => "a request for a session".to_string(),
         };
         self.run.upgrade_beside_clients(1);
-        if let Some(Mishap::Overdue { is_reply }) = mishap {
-            let deadlines = self.run.cluster.world.judge.machines.deadline_distances();
+        if let Some(CallFault::Overdue { is_reply }) = fault {
+            let deadlines = self
+                .run
+                .cluster
+                .world
+                .group
+                .judge
+                .machines
+                .deadline_distances();
             let late = if is_reply {
-                Mishap::LateReply
+                CallFault::LateReply
             } else {
-                Mishap::LateRequest
+                CallFault::LateRequest
             };
             let lateness = self.outages.begin(sent, &deadlines);
             if lateness.is_some() {
                 let outlasts_all = lateness > deadlines.first().copied();
                 self.overdue.insert(number, outlasts_all);
             }
-            mishap = lateness.map(late);
+            fault = lateness.map(late);
         }
         let mut arrival = sent + WAY;
-        mishap.take_if(|mishap| matches!(mishap, Mishap::Fault { .. }) && sent < self.calm_until);
-        if let Some(Mishap::LateRequest(by)) = mishap {
+        fault.take_if(|fault| matches!(fault, CallFault::Fault { .. }) && sent < self.calm_until);
+        if let Some(CallFault::LateRequest(by)) = fault {
             arrival = arrival + by;
-        } else if let Some(Mishap::Fault {
+        } else if let Some(CallFault::Fault {
             kind,
             at_leader,
             after,
             lasts,
-        }) = mishap.clone()
+        }) = fault.clone()
         {
             let at = arrival + after;
             let target = Target::leader_or(node, at_leader);
             self.run.add_fault(Fault::new(at, target, kind, lasts));
             self.calm_until = at + lasts + CALM;
         }
-        if mishap == Some(Mishap::Expiry) {
+        if fault == Some(CallFault::Expiry) {
             self.expiring.insert(number);
         }
-        if mishap != Some(Mishap::LostRequest) {
+        if fault != Some(CallFault::LostRequest) {
             self.travelling.insert((arrival, number), message);
         }
         let call = Call {
             sent,
             node,
             text,
-            mishap,
+            fault,
             request: None,
             outcome: None,
             seen: None,
@@ -210,7 +217,7 @@ impl Site {
     }
 
     pub(super) fn has_deadlines(&self) -> bool {
-        let machines = &self.run.cluster.world.judge.machines;
+        let machines = &self.run.cluster.world.group.judge.machines;
         machines.next_deadline().is_some()
     }
 
@@ -225,7 +232,7 @@ impl Site {
         }
     }
 
-    /// Ends all sessions of the client, if a request with that mishap has had its outcome.
+    /// Ends all sessions of the client, if a request with that call fault has had its outcome.
     fn expire_sessions(&mut self) {
         let before = self.expiring.len();
         self.expiring
@@ -292,9 +299,9 @@ impl Call {
     }
 
     fn answer(&mut self, now: Time, outcome: Outcome) {
-        self.outcome = match self.mishap {
-            Some(Mishap::LostReply | Mishap::Expiry) => None,
-            Some(Mishap::LateReply(by)) => Some((now + WAY + by, outcome)),
+        self.outcome = match self.fault {
+            Some(CallFault::LostReply | CallFault::Expiry) => None,
+            Some(CallFault::LateReply(by)) => Some((now + WAY + by, outcome)),
             Some(_) | None => Some((now + WAY, outcome)),
         };
     }
@@ -311,10 +318,10 @@ impl AnySite for Site {
             let Some(call) = self.calls.get_mut(number) else {
                 return true;
             };
-            let is_late = matches!(call.mishap, Some(Mishap::LateRequest(_)));
+            let is_late = matches!(call.fault, Some(CallFault::LateRequest(_)));
             let is_lost = is_late && self.overdue.remove(number).is_some();
             if is_lost {
-                call.mishap = Some(Mishap::LostRequest);
+                call.fault = Some(CallFault::LostRequest);
             }
             !is_lost
         });
@@ -352,17 +359,14 @@ impl AnySite for Site {
         let calls = self.calls.values().map(|call| {
             let fate = [
                 call.request.and_then(|request| applied.remove(&request)),
-                call.mishap.as_ref().map(ToString::to_string),
+                call.fault.as_ref().map(ToString::to_string),
                 call.seen
                     .as_ref()
                     .map(|seen| format!("the client gets {seen}")),
             ];
             let fate: Vec<String> = fate.into_iter().flatten().collect();
             let text = shortened(&call.text);
-            let disturbs_until = call
-                .mishap
-                .as_ref()
-                .map(|mishap| call.sent + mishap.length());
+            let disturbs_until = call.fault.as_ref().map(|fault| call.sent + fault.length());
             ToldCall {
                 at: call.sent,
                 client: 0,

@@ -1,7 +1,7 @@
 //! Chooses the calls that the story of a shrunk failure shows.
 //!
 //! The client makes its calls whatever the shrinker does. Most of them repeat others, and have
-//! nothing to do with the mishaps that are left.
+//! nothing to do with the call faults that are left.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,7 +22,7 @@ pub(super) struct ToldCall {
     pub(super) client: usize,
     /// The request and its result. Calls of a client are alike if these differ only in numbers.
     pub(super) summary: String,
-    /// The end of its mishap, if it has one. A call that breaks an invariant counts as having one.
+    /// The end of its call fault, if it has one. A call that breaks an invariant counts as having one.
     pub(super) disturbs_until: Option<Time>,
     pub(super) line: String,
 }
@@ -30,9 +30,9 @@ pub(super) struct ToldCall {
 impl Story {
     /// Removes the calls that do not matter, and returns their number. These stay:
     ///
-    /// - each call with a mishap, and the next one of its client;
-    /// - of calls that are alike, the last one, and the first one during each mishap;
-    /// - also their very first one, if the failure needs no mishap.
+    /// - each call with a fault, and the next one of its client;
+    /// - of calls that are alike, the last one, and the first one during each call fault;
+    /// - also their very first one, if the failure needs no call fault.
     pub(super) fn shorten(&mut self) -> usize {
         let calls = &self.calls;
         if calls.len() <= FEW_CALLS {

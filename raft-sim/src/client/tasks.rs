@@ -14,7 +14,7 @@ use std::task::{Context, Poll, Wake, Waker};
 use raft_core::{Span, Time};
 
 use super::environment::Environment;
-use crate::base::hash::mix;
+use crate::hash::mix;
 
 /// The function of the client itself, and the future that it blocks on.
 pub(super) const MAIN: usize = 0;

@@ -2,77 +2,60 @@
 //!
 //! Invariant: every wait ends. Faults stop after a while, and time, steps and ticks have limits.
 
-use raft_core::collections::sort_by_key;
-use raft_core::{
-    Body, Configuration, Envelope, Input, Member, NodeId, Options, Span, StorageId, Term, Time,
-};
+use std::collections::BTreeMap;
 
-use super::history::{APPLY, History};
-use super::network::Network;
-use super::seat::{LastCall, RARE_WRITE, Seat};
-use super::{Capability, Runtime, advice};
-use crate::base::draw::Draw;
+use raft_core::{NodeId, Options, Span, Time};
 
+use super::advice::{ALWAYS_BUSY, TICK};
+use super::ledger::Ledger;
+use super::process::{Process, Subject};
+use crate::draw::Draw;
+
+pub(super) const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 /// The number of election timeouts in which a cluster has to reach a goal.
 pub(super) const PATIENCE: u64 = 120;
+/// The chance, in percent, that the power fails during a wipe, an installation or a creation.
+pub(super) const RARE_WRITE: u64 = 75;
 /// The number of steps in a row after which time stands still while a node works.
-pub(super) const STEPS_SHARED_MAX: u64 = 200;
+const STEPS_SHARED_MAX: u64 = 200;
 /// The number of steps without an input, or of ticks at one time, that count as an endless loop.
-pub(super) const ENDLESS: u64 = 10_000;
+const ENDLESS: u64 = 10_000;
 
-pub(super) struct Cluster<R> {
+pub(super) struct Cluster<S: Subject> {
     pub(super) draw: Draw,
+    /// The source of disk errors, if there are any. It leaves the other choices of a seed unchanged.
+    pub(super) disk_draw: Option<Draw>,
     pub(super) now: Time,
     pub(super) timeout: Span,
-    pub(super) seats: Vec<Seat<R>>,
-    pub(super) history: History,
+    pub(super) servers: [Process<S>; 3],
+    pub(super) ledger: Ledger,
     /// The node that neither sends nor receives messages.
     pub(super) cut_off: Option<usize>,
-    /// The time until which messages are lost.
-    pub(super) lossy_until: Time,
+    /// The time until which messages are lost or very late.
+    lossy_until: Time,
     /// The number of losses of power that may still happen in the middle of some work.
-    pub(super) fuses: u64,
-    network: Network<Envelope>,
+    power_losses_left: u64,
+    /// The messages on their way and their recipients, by the time of arrival and a running number.
+    network: BTreeMap<(Time, u64), (NodeId, S::Message)>,
+    messages: u64,
     /// The number of ticks since the time has advanced.
     ticks: u64,
 }
 
-impl<R: Runtime> Cluster<R> {
-    /// Creates three voters, or two and a node without a cluster if the runtime can join one.
-    pub(super) fn new(seed: u64, mut new: impl FnMut(NodeId) -> R, last_call: &LastCall) -> Self {
-        let members = [1, 2, 3].map(|number| Member {
-            node: NodeId(number),
-            store: StorageId(u128::from(number) << 100 | u128::from(number)),
-        });
-        let mut runtimes = members.map(|member| {
-            last_call.set((member.node, "new"));
-            new(member.node)
-        });
-        let parts = runtimes[0].parts().to_vec();
-        let voters = if parts.contains(&Capability::Joining) {
-            2
-        } else {
-            3
-        };
-        let mut history = History::default();
-        history.first = Configuration::of_voters(members.into_iter().take(voters)).into();
-        let mut draw = Draw::new(seed, 0);
-        let options = options(&parts, &mut draw);
-        runtimes
-            .iter_mut()
-            .for_each(|runtime| runtime.configure(options));
-        let seat = |(member, runtime)| Seat::new(runtime, member, &history.first, last_call);
-        let seats = members.into_iter().zip(runtimes).map(seat).collect();
+impl<S: Subject> Cluster<S> {
+    pub(super) fn new(servers: [Process<S>; 3], seed: u64, has_disk_errors: bool) -> Self {
         Self {
-            draw,
+            draw: Draw::new(seed, 0),
+            disk_draw: has_disk_errors.then(|| Draw::new(seed, 1)),
             now: Time(1),
             timeout: Options::default().election_timeout,
-            seats,
-            history,
+            servers,
+            ledger: Ledger::default(),
             cut_off: None,
             lossy_until: Time(0),
-            fuses: 0,
-            network: Network::new(),
+            power_losses_left: 0,
+            network: BTreeMap::new(),
+            messages: 0,
             ticks: 0,
         }
     }
@@ -81,18 +64,53 @@ impl<R: Runtime> Cluster<R> {
         self.draw.pick(&[0, 1, 2])
     }
 
-    pub(super) fn lose_power(&mut self, place: usize) {
-        let until = self.now + Span(self.draw.below(3 * self.timeout.0));
-        let pattern = loss_pattern(&mut self.draw);
-        self.seats[place].lose_power(pattern, until);
+    /// Returns the time after a number of election timeouts.
+    pub(super) fn after(&self, timeouts: u64) -> Time {
+        self.now + Span(timeouts * self.timeout.0)
     }
 
-    /// Lets the power fail within the next steps of a node, with a chance in percent. Rare writes ignore the limit.
-    pub(super) fn light_fuse(&mut self, place: usize, chance: u64) {
-        if (self.fuses > 0 || chance == RARE_WRITE) && self.draw.percent(chance) {
-            self.fuses = self.fuses.saturating_sub(1);
+    pub(super) fn is_idle(&self) -> bool {
+        self.servers.iter().all(|server| server.busy == 0)
+    }
+
+    pub(super) fn allow_faults(&mut self) {
+        self.lossy_until = self.after(8);
+        self.power_losses_left = 3;
+        self.plan_write_error();
+    }
+
+    pub(super) fn end_faults(&mut self) {
+        self.lossy_until = self.now;
+        self.power_losses_left = 0;
+        for server in &mut self.servers {
+            server.power_loss_in = None;
+        }
+    }
+
+    /// Lets all nodes reach each other again.
+    pub(super) fn reconnect(&mut self) {
+        self.cut_off = None;
+        for read in self.ledger.reads.values_mut() {
+            read.is_cut_off = false;
+        }
+    }
+
+    pub(super) fn lose_power(&mut self, place: usize) {
+        let until = self.now + Span(self.draw.below(3 * self.timeout.0));
+        let any = self.draw.number();
+        let pattern = self.draw.pick(&[0, 1, u64::MAX, any]);
+        self.servers[place].lose_power(pattern, until);
+    }
+
+    /// Lets the power fail within the next steps of a node, with a chance in percent. Rare writes
+    /// ignore the limit.
+    pub(super) fn plan_power_loss(&mut self, place: usize, chance: u64) {
+        let power_loss_in = &mut self.servers[place].power_loss_in;
+        let is_allowed = self.power_losses_left > 0 && power_loss_in.is_none();
+        if (is_allowed || chance == RARE_WRITE) && self.draw.percent(chance) {
+            self.power_losses_left = self.power_losses_left.saturating_sub(1);
             let steps = self.draw.pick(&[4, 6, 16]);
-            self.seats[place].fuse = Some(self.draw.below(steps));
+            *power_loss_in = Some(self.draw.below(steps));
         }
     }
 
@@ -103,16 +121,14 @@ impl<R: Runtime> Cluster<R> {
         is_reached: impl Fn(&Self) -> bool,
         request: impl Fn(&mut Self),
     ) -> Result<(), String> {
+        let end = self.after(PATIENCE);
         let mut again = self.now;
-        let end = self.now + Span(PATIENCE * self.timeout.0);
         while !is_reached(self) {
             if self.now >= end && self.is_idle() {
-                let cause = self.blame().unwrap_or("does not run".into());
-                let text = format!("No progress in {PATIENCE} election timeouts; expected {goal}");
-                return Err(format!("{cause}. {text}"));
+                return Err(self.diagnose(goal)?);
             }
             if self.now >= again {
-                again = self.now + self.timeout;
+                again = self.after(1);
                 request(self);
             }
             self.happen()?;
@@ -120,133 +136,105 @@ impl<R: Runtime> Cluster<R> {
         Ok(())
     }
 
-    /// Does one step of a busy node; if there is none, and sometimes before, continues with the next message, tick or
-    /// start.
+    /// Lets events happen for a number of election timeouts.
+    pub(super) fn wait(&mut self, timeouts: u64) -> Result<(), String> {
+        let end = self.after(timeouts);
+        self.reach("time to pass", |cluster| cluster.now >= end, |_| {})
+    }
+
+    /// Lets a random number of events happen, below a limit.
+    pub(super) fn let_some_happen(&mut self, limit: u64) -> Result<(), String> {
+        (0..self.draw.below(limit)).try_for_each(|_| self.happen())
+    }
+
+    /// Does one step of a busy node; if there is none, and sometimes before, continues with the next
+    /// message, tick or start.
     pub(super) fn happen(&mut self) -> Result<(), String> {
         let first = self.pick();
-        let mut places = (first..self.seats.len()).chain(0..first);
-        match places.find(|place| self.seats[*place].busy > 0) {
-            Some(place) if self.seats[place].busy > STEPS_SHARED_MAX => self.work(place),
-            Some(place) if !self.draw.percent(10) => self.work(place),
+        let places = (first..self.servers.len()).chain(0..first);
+        let mut steps = places.map(|place| (place, self.servers[place].busy));
+        match steps.find(|(_, busy)| *busy > 0) {
+            Some((place, busy)) if busy > STEPS_SHARED_MAX || !self.draw.percent(10) => {
+                self.work(place)
+            }
             Some(_) | None => self.advance(),
         }
     }
 
-    /// Describes the node that is the most likely reason for a lack of progress, with advice, if one runs.
-    fn blame(&self) -> Option<String> {
-        let running = |seat| Some((seat, Seat::status(seat)?));
-        let mut running: Vec<_> = self.seats.iter().filter_map(running).collect();
-        sort_by_key(&mut running, |(_, status)| {
-            (
-                status.pending_actions().next().ok_or(()),
-                status.last_applied,
-            )
-        });
-        let (seat, status) = running.first()?;
-        let found = seat.ask("applied").applied();
-        let expected = &self.history.journal;
-        Some(if let Some(action) = status.pending_actions().next() {
-            format!("waits for {action}: report every completion")
-        } else if status.last_applied == status.last.index && found != expected {
-            format!("lacks commands: transfer snapshots, and {APPLY}")
-        } else {
-            "is stuck: carry out every action, pass on all inputs and messages unchanged".into()
-        })
-    }
-
-    pub(super) fn is_idle(&self) -> bool {
-        self.seats.iter().all(|seat| seat.busy == 0)
-    }
-
     fn work(&mut self, place: usize) -> Result<(), String> {
-        let seat = &mut self.seats[place];
-        let sent = seat.step(self.now, &mut self.history)?.sent;
-        let chance = seat.observe(&mut self.history)?;
-        if seat.busy > ENDLESS {
-            return Err(advice::ALWAYS_BUSY.into());
+        let server = &mut self.servers[place];
+        let step = server.step(self.now, &mut self.ledger)?;
+        let chance = server.observe(&mut self.ledger)?;
+        if server.busy > ENDLESS {
+            return Err(ALWAYS_BUSY.into());
         }
-        let fails = seat.fuse == Some(0);
-        seat.fuse = seat.fuse.and_then(|steps| steps.checked_sub(1));
-        sent.into_iter()
-            .for_each(|envelope| self.send(place, envelope));
-        if fails {
+        let is_due = server.power_loss_in == Some(0);
+        server.power_loss_in = server.power_loss_in.and_then(|steps| steps.checked_sub(1));
+        for (to, message) in step.sent {
+            self.send(place, to, &message);
+        }
+        if is_due || self.check_disk_error(place)? {
             self.lose_power(place);
         } else {
-            self.light_fuse(place, chance);
+            self.plan_power_loss(place, chance);
         }
         Ok(())
     }
 
     /// Sends a message, which may be lost, late or repeated.
-    fn send(&mut self, from: usize, mut envelope: Envelope) {
-        if self.cut_off == Some(from) || (self.now < self.lossy_until && self.draw.percent(10)) {
+    fn send(&mut self, from: usize, to: NodeId, message: &S::Message) {
+        let is_lossy = self.now < self.lossy_until;
+        if self.cut_off == Some(from) || (is_lossy && self.draw.percent(10)) {
             return;
         }
-        // Pre-votes for term 1 are refused in a high term, so that all terms need more than 32 bits.
-        if envelope.session.term == Term(1) && matches!(envelope.body, Body::PreVoteReply { .. }) {
-            envelope.term = Term(1 << 32);
-            envelope.body = Body::PreVoteReply { granted: false };
+        // Without faults, no delay takes the link between two hosts down.
+        let delay_max = self.timeout.0 / if is_lossy { 1 } else { 5 };
+        for _ in 0..=u64::from(self.draw.percent(10)) {
+            let longest = delay_max / if self.draw.percent(5) { 1 } else { 50 };
+            let at = self.now + Span(1 + self.draw.below(longest));
+            self.messages += 1;
+            self.network
+                .insert((at, self.messages), (to, message.clone()));
         }
-        self.network
-            .send(self.now, self.timeout, &envelope, &mut self.draw);
     }
 
     /// Continues with the next message, tick or start.
     fn advance(&mut self) -> Result<(), String> {
-        let seats = self.seats.iter().enumerate();
-        let due = seats.filter_map(|(place, seat)| {
-            let deadline = || seat.ask("next_deadline").next_deadline();
-            Some((seat.down_until.or_else(deadline)?, place))
-        });
-        let due = due.min();
-        let until = due.map_or(Time(u64::MAX), |(at, _)| at);
-        if let Some((at, envelope)) = self.network.next_until(until) {
+        let mut next = (Time(u64::MAX), 0);
+        for (place, server) in self.servers.iter().enumerate() {
+            let runtime = server.ask("next_deadline");
+            let due = match server.down_until {
+                Some(start) => start,
+                None => runtime.next_deadline(self.now, server.busy == 0)?,
+            };
+            next = next.min((due, place));
+        }
+        let (due, place) = next;
+        let first = self.network.first_entry();
+        if let Some(first) = first.filter(|first| first.key().0 <= due) {
+            let ((at, _), (to, message)) = first.remove_entry();
             self.now = self.now.max(at);
-            let place = (0..3).find(|place| self.seats[*place].node() == envelope.to.node);
+            let place = NODES.iter().position(|node| *node == to);
             if let Some(place) = place.filter(|place| self.cut_off != Some(*place)) {
-                self.seats[place].hear(self.now, Input::Receive(Box::new(envelope)));
+                self.servers[place].tell("handle", |to| to.receive(self.now, message));
             }
             return Ok(());
         }
-        let (at, place) = due.ok_or("has no deadline: return the node's `next_deadline`")?;
-        self.ticks = if at > self.now { 0 } else { self.ticks + 1 };
-        self.now = self.now.max(at);
-        let seat = &mut self.seats[place];
-        if seat.down_until.is_some() {
-            let started = seat.start(self.now, &mut self.history);
-            let during = seat.crash.as_ref().map_or("", |crash| crash.during);
-            return started.map_err(|text| text + during);
+        if due == Time(u64::MAX) {
+            // A busy runtime may set its timer afterwards.
+            let text = || format!("has no deadline: return that of the node {TICK}");
+            return (!self.is_idle()).ok_or_else(text);
         }
-        seat.hear(self.now, Input::Tick);
+        self.ticks = if due > self.now { 0 } else { self.ticks + 1 };
+        self.now = self.now.max(due);
+        if !self.servers[place].runs() {
+            return self.start(place);
+        }
+        self.servers[place].tell("handle", |subject| subject.tick(self.now));
         if self.ticks > ENDLESS {
-            let advice = "pass each `Input::Tick` to the node, with its time";
+            let advice = format!("pass each `Tick` on with its time, and drain afterwards {TICK}");
             return Err(format!("has a deadline that never advances: {advice}"));
         }
         Ok(())
     }
-}
-
-/// Draws the pattern of a loss of power, which is often an extreme one.
-pub(super) fn loss_pattern(draw: &mut Draw) -> u64 {
-    let any = draw.number();
-    draw.pick(&[0, 1, u64::MAX, any])
-}
-
-/// Returns options with which a short run reaches the parts.
-pub(super) fn options(parts: &[Capability], draw: &mut Draw) -> Options {
-    let mut options = Options::default();
-    options.append_bytes_max = draw.pick(&[300, options.append_bytes_max]);
-    options.apply_bytes_max = draw.pick(&[300, options.apply_bytes_max]);
-    for part in parts {
-        match part {
-            Capability::Snapshots => options.snapshot_chunk_bytes = 256,
-            Capability::Compaction => options.compact_keep_bytes = 0,
-            Capability::LogReads => options.tail_bytes_max = draw.pick(&[0, 0, 300]),
-            // A storage that rounds the promise changes this value.
-            Capability::LeasePromises => options.lease_promise = Span(200_000_123),
-            Capability::Membership | Capability::Joining | Capability::Wipe | Capability::Reads => {
-            }
-        }
-    }
-    options
 }

@@ -3,10 +3,11 @@
 //! Invariant: a store may keep any prefix of the pending writes, so only a state that no prefix explains is a mistake.
 
 use raft_core::{
-    Boot, ClusterId, EntryId, HardState, Identity, Index, PendingAction, Status, TermRuns,
+    Boot, ClusterId, EntryId, HaltReason, HardState, Identity, Index, PendingAction, Status,
+    TermRuns,
 };
 
-use super::advice::{IDENTITY, MARK, NEVER_SYNCS, SYNC, TRUNCATE};
+use super::advice::{IDENTITY, MARK, NEVER_SYNCS, PERSISTED, SYNC, TRUNCATE};
 
 /// The latest identity and hard state that were reported as durable.
 pub(super) type Durable = (Identity, HardState);
@@ -19,7 +20,8 @@ pub(super) struct Crash {
     durable: Index,
     commit_index: Index,
     snapshot: Option<EntryId>,
-    is_persisted: bool,
+    /// Whether the store has exactly the log of the node.
+    pub(super) is_persisted: bool,
     /// Whether a wipe was reported as durable.
     pub(super) is_wiped: bool,
     /// The operation that was interrupted, as an addition to the description of a mistake.
@@ -28,7 +30,8 @@ pub(super) struct Crash {
 
 impl Crash {
     pub(super) fn of(status: &Status<'_>) -> Self {
-        let during = if status.waits_for(PendingAction::Wipe) || status.halted.is_some() {
+        let is_wiped = status.halted == Some(HaltReason::Emptied);
+        let during = if status.waits_for(PendingAction::Wipe) || is_wiped {
             ". The power failed at an `Action::Wipe`, which has to be atomic and to erase everything"
         } else if status.durable < status.terms().base().index {
             ". The power failed during the write of an installed snapshot, which has to be atomic"
@@ -43,7 +46,7 @@ impl Crash {
             commit_index: status.commit_index,
             snapshot: status.snapshot,
             is_persisted: status.is_persisted(),
-            is_wiped: status.halted.is_some(),
+            is_wiped,
             during,
         }
     }
@@ -65,13 +68,13 @@ impl Crash {
         if has_lost_writes && start.boot <= self.boot && self.during.is_empty() {
             let text =
                 "has lost the writes since its previous start, which were reported as durable";
-            return Err(format!("{text}: {NEVER_SYNCS}"));
+            return Err(format!("{text}: {NEVER_SYNCS} {PERSISTED}"));
         }
         let had = identity;
         let has = start.identity;
         if has != had && has != self.identity {
             return Err(format!(
-                "starts with {has:?} after {had:?}: {IDENTITY}; {SYNC}"
+                "starts with {has:?} after {had:?}: {IDENTITY}; {SYNC} {PERSISTED}"
             ));
         }
         let had = self.boot.0;
@@ -102,7 +105,7 @@ impl Crash {
         };
         Err(format!(
             "has a wrong hard state: a start {loss}. Restore `HardState::{field}` as it was written, write each `Persist` \
-             atomically, and {SYNC}. Reported as durable: {had:?}, found {has:?}"
+             atomically, and {SYNC} {PERSISTED}. Reported as durable: {had:?}, found {has:?}"
         ))
     }
 
@@ -113,9 +116,9 @@ impl Crash {
         let terms = self.terms.term(durable).zip(start.terms().term(durable));
         let reported = "which was reported as durable";
         Err(if start.snapshot < self.snapshot {
-            format!("starts without its latest snapshot, {reported}: {MARK}; {SYNC}")
+            format!("starts without its snapshot, {reported}: {MARK}; {SYNC} {PERSISTED}")
         } else if found.index < durable {
-            format!("starts without entry {durable}, {reported}: {SYNC}")
+            format!("starts without entry {durable}, {reported}: {SYNC} {PERSISTED}")
         } else if terms.is_some_and(|(had, has)| had != has) {
             format!("starts with another entry {durable} than the one {reported}: {TRUNCATE}")
         } else if self.is_persisted && found != last {

@@ -1,8 +1,9 @@
 //! A conformance test for runtimes: your own driver of a [`Node`](raft_core::Node) or
-//! [`Replica`](raft_core::replica::Replica), with your own storage. [`groups`] tests the driver of a host with many groups.
+//! [`Replica`](raft_core::replica::Replica), with your own storage. [`engine`] tests the driver of an engine, and
+//! [`groups`] that of a host with many groups.
 //!
 //! [`check`] runs clusters of three of your nodes in virtual time. It delays, loses, repeats and reorders messages, cuts
-//! nodes off, and cuts the power between any two steps of a driver. Each start is compared with the state that the node
+//! nodes off, fails disks, and cuts the power between any two steps of a driver. Each start is compared with the state that the node
 //! had been told was durable, and each log with the entries that leaders have sent. The test finds, among other mistakes:
 //!
 //! - a write that is reported as durable before it is, is not atomic, or is out of order;
@@ -11,14 +12,32 @@
 //! - an entry that is applied twice or not at all, or that stays after it was replaced;
 //! - a read that is answered without asking the node, or before the index of `ReadReady` is applied;
 //! - an action that is not carried out, or whose completion is not reported;
+//! - a [disk error](#disk-errors) that is dropped, or a failed sync that is repeated;
 //! - a panic, and a [`Runtime::step`] that never runs out of work.
 //!
 //! Snapshots, membership and the other [capabilities](Capability) are tested if [`Runtime::parts`] lists them, and [`untested`] returns those
-//! that were not. `raft-sim/examples/own_runtime.rs` is a small driver under test, and `raft-sim/examples/tokio_redb` a
-//! complete one.
+//! that were not. `raft-sim/examples/own_runtime.rs` is a small driver under test.
 //!
-//! Virtual time cannot test how you read the clock: [`check_clock`] does. Disks do not fail, fill up or roll back, and a
-//! call that never returns blocks the test.
+//! A report has the evidence, and names the broken duty as the checklist in
+//! `raft-core/docs/driving.md` does. The [manual](crate::guide::programs#your-own-runtime) lists the
+//! duties that the test cannot observe. Virtual time cannot test how you read the clock:
+//! [`check_clock`] does. Disks do not roll back, and a call that never returns blocks the test.
+//!
+//! # Disk errors
+//!
+//! Implement [`Runtime::set_disk_faults`]. If the storage is on a [`MemoryDisk`](crate::MemoryDisk), call
+//! its `set_faults`. Any other storage calls the methods of [`DiskFaults`] before its operations.
+//!
+//! | error | a correct driver |
+//! | --- | --- |
+//! | sync of the log | reports `StorageFailed`, and none of the unsynced writes |
+//! | write of the log | does the same, or repeats the write if nothing was lost |
+//! | full disk | reports `StorageFull`, repeats the writes in later steps, then reports `StorageAvailable` |
+//! | write of a snapshot | repeats it, passes the error to its replica, or reports `StorageFailed` |
+//! | read of the log or a snapshot | repeats it, reports the damage or `StorageFailed`, or fails its start |
+//!
+//! A node that halts after an error loses its power, and starts again. If your driver ends at an
+//! error by itself, pass `StorageFailed` to the node in [`Runtime::step`]: a panic fails the test.
 //!
 //! # Reads
 //!
@@ -34,14 +53,20 @@
 //! must not answer. Reads with a lease are not tested.
 
 mod advice;
+mod clients;
 mod cluster;
+mod diagnosis;
+mod disk_errors;
 mod durable;
+pub mod engine;
 pub mod groups;
-mod history;
-mod network;
+mod ledger;
+mod observations;
 mod plan;
+mod process;
 mod reads;
-mod seat;
+mod server;
+mod stores;
 
 use std::fmt;
 use std::io::{Write, stderr};
@@ -53,9 +78,11 @@ use raft_core::{
     Status, Time,
 };
 
-use self::cluster::Cluster;
-use self::seat::LastCall;
-use crate::base::panics;
+use self::cluster::{Cluster, NODES};
+use self::process::{LastCall, Process, Subject};
+use self::server::Server;
+pub use crate::disk::DiskFaults;
+use crate::panics;
 
 /// A runtime under test: the driver of one node, and its storage.
 ///
@@ -66,7 +93,8 @@ pub trait Runtime {
     ///
     /// # Errors
     ///
-    /// A description of the reason why the node cannot start. It fails the test.
+    /// A description of the reason why the node cannot start. It fails the test, unless the test has injected an error
+    /// into this start. Then the next call is another `start`.
     fn start(&mut self, at: Time, new: &Restored, seed: u128) -> Result<(), String>;
 
     /// Returns the status of the node, also after it has halted.
@@ -100,6 +128,8 @@ pub trait Runtime {
     fn step(&mut self, at: Time, out: &mut Out) -> bool;
 
     /// Returns all commands that the state machine has applied, in order. They are its state, so snapshots contain them.
+    ///
+    /// It can be called while a deferred call has the state machine. Keep a copy for that time.
     fn applied(&self) -> &[Bytes];
 
     /// Cuts the power: the process ends, and the storage loses what was not synced, or a part of it. Use `pattern` to
@@ -115,6 +145,10 @@ pub trait Runtime {
     /// Receives the options for all starts, before the first one. Their small limits make a short run reach the
     /// [parts](Runtime::parts) of the runtime.
     fn configure(&mut self, _options: Options) {}
+
+    /// Receives the source of [disk errors](self#disk-errors), before the first start. Pass it to the
+    /// storage. By default, the disk never fails.
+    fn set_disk_faults(&mut self, _faults: DiskFaults) {}
 
     /// Begins a snapshot of the applied state, unless there is one. [`Capability::Snapshots`] needs it.
     fn take_snapshot(&mut self, _at: Time) {}
@@ -153,15 +187,7 @@ pub enum Capability {
 impl Capability {
     /// All parts but [`Capability::Reads`]. A runtime that lists them gets a few reads at the end of a run: its answers are checked,
     /// but it need not give any.
-    pub const ALL: &[Self] = &[
-        Self::Snapshots,
-        Self::Compaction,
-        Self::Membership,
-        Self::Joining,
-        Self::Wipe,
-        Self::LogReads,
-        Self::LeasePromises,
-    ];
+    pub const ALL: &[Self] = Self::ALL_WITH_READS.split_last().expect("it has parts").1;
 
     /// The parts of [`Capability::ALL`], and [`Capability::Reads`].
     pub const ALL_WITH_READS: &[Self] = &[
@@ -230,12 +256,12 @@ impl std::error::Error for ContractViolation {}
 /// # Panics
 ///
 /// If a runtime makes a mistake, with its description and the seed.
-pub fn check<R: Runtime>(seeds: Range<u64>, new: impl FnMut(NodeId) -> R) {
-    let untested = untested(seeds, new).unwrap_or_else(|mistake| panic!("{mistake}"));
+pub fn check<R: Runtime>(seeds: Range<u64>, mut new: impl FnMut(NodeId) -> R) {
+    let mut untested = Capability::ALL_WITH_READS.to_vec();
+    check_seeds(seeds, |seed| run_caught(seed, &mut new, &mut untested));
     if !untested.is_empty() {
         let text = format!("these parts were not tested: {untested:?}");
         let advice = "List them in `Runtime::parts`, and use the options of `Runtime::configure`";
-        // The test harness hides the output of `eprintln!` if a test passes.
         writeln!(stderr(), "{text}. {advice}").ok();
     }
 }
@@ -277,7 +303,7 @@ pub fn cover<R: Runtime>(
 ///
 /// The first mistake of a runtime.
 pub fn run<R: Runtime>(seed: u64, new: impl FnMut(NodeId) -> R) -> Result<(), ContractViolation> {
-    run_caught(seed, new, &mut Vec::new())
+    run_caught(seed, new, &mut Vec::new()).map(drop)
 }
 
 /// Compares the clock of a runtime with that of the operating system for a twentieth of a second.
@@ -298,40 +324,86 @@ pub fn check_clock(mut clock: impl FnMut() -> Time) {
     let found = (last - first).0;
     assert!(
         (expected / 2..=expected.saturating_mul(2)).contains(&found),
-        "the clock advanced by {found} in {expected} ns: expected a clock that counts nanoseconds"
+        "the clock advanced by {found} in {expected} ns: expected a clock that counts nanoseconds {}",
+        advice::CLOCK
     );
 }
 
-/// Runs the cluster of one seed, and removes the parts that it has tested.
+/// Runs each seed, and panics at the first mistake. `run` returns the number of disk errors.
+fn check_seeds(seeds: Range<u64>, run: impl FnMut(u64) -> Result<u64, ContractViolation>) {
+    let errors: Result<u64, _> = seeds.map(run).sum();
+    if errors.unwrap_or_else(|mistake| panic!("{mistake}")) == 0 {
+        // The test harness hides the output of `eprintln!` if a test passes.
+        let advice = "Pass `DiskFaults` to the storage";
+        writeln!(stderr(), "disk errors were not tested. {advice}").ok();
+    }
+}
+
+/// Runs the cluster of one seed, and removes the parts that it has tested. Returns the number of
+/// disk errors.
 fn run_caught<R: Runtime>(
     seed: u64,
-    new: impl FnMut(NodeId) -> R,
+    mut new: impl FnMut(NodeId) -> R,
     untested: &mut Vec<Capability>,
-) -> Result<(), ContractViolation> {
-    let create = |last_call: &LastCall| Cluster::new(seed, new, last_call);
-    attributed(seed, advice::panicked, create, |cluster| {
+) -> Result<u64, ContractViolation> {
+    let create = |node, disk| Server::new(node, new(node), disk, seed);
+    attributed(seed, create, |cluster| {
         cluster.run()?;
-        untested.retain(|part| !cluster.history.tested.contains(part));
+        for server in &cluster.servers {
+            untested.retain(|part| !server.subject.tested.contains(part));
+        }
         Ok(())
     })
 }
 
-/// Creates a cluster and runs it. An error or a panic is a mistake of the runtime that was called last.
-/// `panicked` describes a panic, given the method and the message.
-fn attributed<C>(
+/// Creates a cluster and runs it. Returns the number of disk errors.
+///
+/// An error or a panic is a mistake of the runtime that was called last. A disk error counts as its
+/// cause only if the seed passes without such errors.
+fn attributed<S: Subject>(
     seed: u64,
-    panicked: fn(&str, &str) -> String,
-    create: impl FnOnce(&LastCall) -> C,
-    run: impl FnOnce(&mut C) -> Result<(), String>,
-) -> Result<(), ContractViolation> {
-    let last_call = LastCall::new((NodeId(1), "new").into());
-    let mut cluster = None;
-    let result = panics::caught(|| run(cluster.insert(create(&last_call))));
-    let (node, method) = last_call.get();
-    // Runtimes are dropped apart from the run, because a second panic during the first would abort the process.
-    let dropped = panics::caught(|| drop(cluster));
-    let result = result.unwrap_or_else(|text| Err(panicked(method, &text)));
-    let result = result.and(dropped.map_err(|text| panicked("drop", &text)));
-    let node = Some(node);
-    result.map_err(|text| ContractViolation { seed, node, text })
+    mut create: impl FnMut(NodeId, DiskFaults) -> S,
+    mut run: impl FnMut(&mut Cluster<S>) -> Result<(), String>,
+) -> Result<u64, ContractViolation> {
+    let mut attempt = |disks: &[DiskFaults; 3], has_disk_errors| {
+        let last_call = LastCall::default();
+        let mut cluster = None;
+        let result = panics::caught(|| {
+            let servers = std::array::from_fn(|place| {
+                let node = NODES[place];
+                last_call.set((Some(node), "new"));
+                let subject = create(node, disks[place].clone());
+                Process::new(node, subject, disks[place].clone(), last_call.clone())
+            });
+            run(cluster.insert(Cluster::new(servers, seed, has_disk_errors)))
+        });
+        let (node, method) = last_call.get();
+        // A storage may write when it is dropped.
+        disks.iter().for_each(|disk| disk.state().planned = None);
+        // Runtimes are dropped apart from the run, because a second panic during the first would abort the process.
+        let dropped = panics::caught(|| drop(cluster));
+        let is_host = S::GROUPS.len() > 1;
+        let result = result.unwrap_or_else(|text| Err(advice::panicked(method, &text, is_host)));
+        let result = result.and(dropped.map_err(|text| advice::panicked("drop", &text, is_host)));
+        result.map_err(|text| ContractViolation { seed, node, text })
+    };
+    let disks = Default::default();
+    let result = attempt(&disks, true);
+    let errors = disks.iter().map(|disk| disk.state().errors).sum();
+    let Err(mut mistake) = result else {
+        return Ok(errors);
+    };
+    if errors > 0 {
+        attempt(&Default::default(), false)?;
+        mistake.text += ". The seed passes without disk errors";
+        let place = NODES.iter().position(|node| mistake.node == Some(*node));
+        if let Some(failed) = place.and_then(|place| disks[place].state().failed) {
+            let cause = disk_errors::cause(failed);
+            mistake.text = format!(
+                "mishandles a disk error: {cause}. The result: {}",
+                mistake.text
+            );
+        }
+    }
+    Err(mistake)
 }

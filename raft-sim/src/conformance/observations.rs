@@ -1,45 +1,36 @@
-//! The history of a cluster: the entries that leaders have sent, and the commands that were applied and acknowledged.
+//! The observations of a cluster: the entries that leaders have sent, and the commands that were proposed and applied.
 //!
 //! Invariant: an entry's id determines its content and all entries before it (Log Matching), so the last entry of a log
 //! determines the whole log.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::sync::Arc;
 
-use raft_core::collections::IdMap;
 use raft_core::{
     Body, Bytes, Configuration, EntryId, Index, Payload, RequestId, SnapshotMeta, Status,
 };
 
-use super::Capability;
 use super::advice::{CONFIGURATIONS, TRUNCATE, UNCHANGED};
-use super::reads::Reads;
 
 pub(super) const APPLY: &str = "apply each command of `Action::Apply` once and in order, even an empty one. A snapshot has to \
     contain exactly the commands up to its entry, and `RestoreSnapshot` has to replace the whole state";
 
 #[derive(Default)]
-pub(super) struct History {
+pub(super) struct Observations {
     /// The first configuration of the cluster.
     pub(super) first: Arc<Configuration>,
     /// The predecessor and the content of each entry that was sent.
     entries: BTreeMap<EntryId, (EntryId, Payload)>,
-    /// The number of requests so far.
-    pub(super) requests: u64,
-    /// The command of each request.
-    pub(super) proposed: IdMap<RequestId, Bytes>,
-    /// The latest request that a node has acknowledged.
-    pub(super) acknowledged: Option<RequestId>,
-    pub(super) reads: Reads,
-    pub(super) tested: BTreeSet<Capability>,
+    /// The commands that the cluster was given.
+    pub(super) proposed: Vec<Bytes>,
     /// The metadata of the snapshots that nodes have reported.
     snapshots: Vec<SnapshotMeta>,
     /// All commands that a node has applied, in order.
     pub(super) journal: Vec<Bytes>,
 }
 
-impl History {
+impl Observations {
     /// Records the entries of a message.
     pub(super) fn sent(&mut self, body: &Body) -> Result<(), String> {
         let Body::AppendEntries {
@@ -128,11 +119,6 @@ impl History {
         Ok(())
     }
 
-    /// Checks the answer to a read.
-    pub(super) fn answered(&mut self, request: RequestId, found: usize) -> Result<(), String> {
-        self.reads.check(request, found, self.proposed.len())
-    }
-
     /// Compares the commands of a state machine with those of the other nodes.
     pub(super) fn compare_applied(&mut self, applied: &[Bytes]) -> Result<(), String> {
         for (place, command) in applied.iter().enumerate() {
@@ -141,7 +127,7 @@ impl History {
                 continue;
             }
             let found = brief(command);
-            return Err(if !self.proposed.values().any(|known| known == command) {
+            return Err(if !self.proposed.contains(command) {
                 format!("applies the unknown {found}: {UNCHANGED}")
             } else if applied[..place].contains(command) {
                 format!("applies {found} twice: {APPLY}")

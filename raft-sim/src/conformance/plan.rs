@@ -3,32 +3,34 @@
 //! Each episode ends with a start of the node that it concerns, because only a start shows the contents of a store.
 
 use raft_core::{
-    Bytes, ClusterId, Configuration, Index, Input, MemberChange, MembershipChange, PendingAction,
-    RequestId, RoleKind, Span, Status, StorageId,
+    Bytes, Configuration, Identity, Index, Input, MemberChange, MembershipChange, PendingAction,
+    RequestId, StorageId,
 };
 
-use super::cluster::Cluster;
-use super::history::command_of;
-use super::seat::{CLUSTER, RARE_WRITE, Seat};
+use super::cluster::{Cluster, NODES, RARE_WRITE};
+use super::ledger::SINGLE;
+use super::server::{CLUSTER, Server, first_configuration};
+use super::stores::SOLO;
 use super::{Capability, Runtime};
 
 /// The number of commands that clients propose to random nodes.
 const COMMANDS: u64 = 40;
 
-impl<R: Runtime> Cluster<R> {
+impl<R: Runtime> Cluster<Server<R>> {
     /// Runs all episodes that the runtime supports.
     pub(super) fn run(&mut self) -> Result<(), String> {
-        self.reach("a leader", |cluster| cluster.leader().is_some(), |_| {})?;
+        let first = first_configuration(self.servers[0].subject.runtime.parts());
+        self.ledger.observations(CLUSTER).first = first.into();
+        self.reach("a leader", |run| run.leader(SINGLE).is_some(), |_| {})?;
         if self.has(Capability::Joining) {
             self.add_voter(2)?;
         }
         if self.has(Capability::Membership) {
             let place = self.pick();
-            let member = self.seats[place].durable.0.member;
+            let member = self.identity(place).member;
             let node = member.node;
-            self.change(&MemberChange::Demote { node }, |configuration| {
-                !configuration.is_voter(member)
-            })?;
+            let demotion = MemberChange::Demote { node };
+            self.change(&demotion, |configuration| !configuration.is_voter(member))?;
             self.restart(place..=place)?;
             self.add_voter(place)?;
         }
@@ -64,19 +66,17 @@ impl<R: Runtime> Cluster<R> {
         for _ in 0..COMMANDS {
             self.allow_faults();
             let [proposer, other] = [self.pick(), self.pick()];
-            self.propose(proposer);
+            self.propose(proposer, SINGLE);
             if self.has(Capability::Reads) {
-                self.read(other);
+                self.read(other, SINGLE);
             }
             match self.draw.below(10) {
                 0 => self.lose_power(other),
-                1 => self.light_fuse(other, 100),
+                1 => self.plan_power_loss(other, 100),
                 2 | 3 => self.take_snapshot(other),
                 _ => {}
             }
-            for _ in 0..self.draw.below(60) {
-                self.happen()?;
-            }
+            self.let_some_happen(60)?;
         }
         self.agree()
     }
@@ -86,29 +86,27 @@ impl<R: Runtime> Cluster<R> {
         self.commit_more()?;
         let (old, shared) = self.end_of_log();
         if self.has(Capability::Membership) {
-            let node = self.seats[old].node();
+            let node = NODES[old];
             let address = format!("lost after {shared}");
             self.request_change(&MemberChange::SetAddress { node, address });
         }
         self.cut_off = Some(old);
-        (0..8).for_each(|_| self.propose(old));
+        (0..8).for_each(|_| self.propose(old, SINGLE));
         self.allow_faults();
         let has_passed = |cluster: &Self| {
-            let new = cluster.leader().filter(|(place, _)| *place != old);
+            let new = cluster.leader(SINGLE).filter(|(place, _)| *place != old);
             new.is_some_and(|(_, status)| !compacts || status.first > shared.next())
         };
         if compacts {
             let goal = "a compaction. Implement `Runtime::take_snapshot` and `Runtime::configure`";
-            let take = |cluster: &mut Self| {
-                (1..3).for_each(|next| cluster.take_snapshot((old + next) % 3))
-            };
+            let take = |run: &mut Self| (1..3).for_each(|next| run.take_snapshot((old + next) % 3));
             self.reach(goal, has_passed, take)?;
         }
         self.reach("a new leader", has_passed, |_| {})?;
         self.reconnect();
         self.allow_faults();
         if self.has(Capability::Reads) {
-            self.read_until_answered(old)?;
+            self.read_from_all(old)?;
         }
         self.restart(old..=old)
     }
@@ -119,23 +117,18 @@ impl<R: Runtime> Cluster<R> {
         let (leader, _) = self.end_of_log();
         for place in (leader..3).chain(0..leader) {
             self.cut_off = Some(place);
-            self.read(place);
-            let before = self.history.journal.len();
-            let is_behind = |cluster: &Self| cluster.history.journal.len() > before;
-            let write = |cluster: &mut Self| (0..6).for_each(|_| cluster.propose((place + 1) % 3));
+            self.read(place, SINGLE);
+            let before = self.ledger.journal(CLUSTER).len();
+            let is_behind = |cluster: &Self| cluster.ledger.journal(CLUSTER).len() > before;
+            let write = |run: &mut Self| (0..6).for_each(|_| run.propose((place + 1) % 3, SINGLE));
             self.reach("two nodes to commit a command", is_behind, write)?;
             self.reconnect();
-            self.read_until_answered(place)?;
-            self.lose_power(place);
-            self.reach(
-                "a start",
-                |cluster| cluster.seats[place].down_until.is_none(),
-                |_| {},
-            )?;
-            self.read_until_answered(place)?;
+            self.read_from_all(place)?;
+            self.start_again(place)?;
+            self.read_from_all(place)?;
             self.agree()?;
         }
-        self.history.tested.insert(Capability::Reads);
+        self.servers[0].subject.tested.insert(Capability::Reads);
         Ok(())
     }
 
@@ -144,33 +137,10 @@ impl<R: Runtime> Cluster<R> {
         if self.has(Capability::Reads) || !Capability::ALL.iter().all(|part| self.has(*part)) {
             return Ok(false);
         }
-        (0..3).for_each(|place| self.read(place));
-        let end = self.now + self.timeout;
-        self.reach("time to pass", |cluster| cluster.now >= end, |_| {})?;
-        Ok(self.history.reads.answered.is_some())
-    }
-
-    fn read_until_answered(&mut self, place: usize) -> Result<(), String> {
-        let first = RequestId(self.history.requests + 1);
-        let is_done = |cluster: &Self| cluster.history.reads.answered >= Some(first);
-        let goal = "a call of `Out::answer` for a read. With a replica, implement `Runtime::begin_client_read`";
-        self.reach(goal, is_done, |cluster| cluster.read(place))
-    }
-
-    fn read(&mut self, place: usize) {
-        self.history.requests += 1;
-        let request = RequestId(self.history.requests);
-        let is_cut_off = self.cut_off == Some(place);
-        let applied = self.history.journal.len();
-        self.history.reads.begin(request, applied, is_cut_off);
-        self.seats[place].tell("begin_client_read", |runtime| {
-            runtime.begin_client_read(self.now, request)
-        });
-    }
-
-    fn reconnect(&mut self) {
-        self.cut_off = None;
-        self.history.reads.reconnect();
+        let before = self.ledger.new_request();
+        (0..3).for_each(|place| self.read(place, SINGLE));
+        self.wait(1)?;
+        Ok(self.ledger.succeeded.get(&SINGLE) > Some(&before))
     }
 
     /// Restarts with an empty command, one above 64 KiB, and a log beyond index 256. This comes after the last snapshot,
@@ -178,45 +148,31 @@ impl<R: Runtime> Cluster<R> {
     fn fill(&mut self) -> Result<(), String> {
         self.agree()?;
         let (place, last) = self.end_of_log();
-        self.propose_command(place, Bytes::new());
-        self.propose_command(place, (0..=255).cycle().take(66_000).collect());
-        (last.0..256).for_each(|_| self.propose(place));
+        self.propose_command(place, SINGLE, Bytes::new());
+        self.propose_command(place, SINGLE, (0..=255).cycle().take(66_000).collect());
+        (last.0..256).for_each(|_| self.propose(place, SINGLE));
         self.restart(0..=2)?;
         self.commit_more()
-    }
-
-    /// Commits another command, and checks that all acknowledged ones are applied.
-    fn commit_more(&mut self) -> Result<(), String> {
-        let first = RequestId(self.history.requests + 1);
-        let goal = "a call of `Out::acknowledge` for a committed command";
-        let is_done = |cluster: &Self| cluster.history.acknowledged >= Some(first);
-        let place = self.pick();
-        self.reach(goal, is_done, |cluster| cluster.propose(place))?;
-        self.agree()?;
-        self.seats.iter().try_for_each(Seat::find_acknowledged)
     }
 
     /// Resets a node while it has a write to do, and adds it again if the runtime can join a cluster.
     fn wipe(&mut self, store: StorageId) -> Result<(), String> {
         let (place, _) = self.end_of_log();
-        let node = self.seats[place].node();
-        self.seats[place].wiped_to = Some(store);
-        self.propose(place);
-        for _ in 0..self.draw.below(6) {
-            self.happen()?;
-        }
+        let node = NODES[place];
+        self.servers[place].subject.wiped_to = Some(store);
+        self.propose(place, SINGLE);
+        self.let_some_happen(6)?;
         self.allow_faults();
-        let is_done = |cluster: &Self| cluster.seats[place].wiped_to.is_none();
+        let is_done = |cluster: &Self| cluster.servers[place].subject.wiped_to.is_none();
         self.reach("a reset", is_done, |cluster| {
-            let status = cluster.seats[place].status();
+            let status = cluster.servers[place].status(SINGLE);
             if status.is_some_and(|status| !status.waits_for(PendingAction::Wipe)) {
-                cluster.light_fuse(place, RARE_WRITE);
+                cluster.plan_power_loss(place, RARE_WRITE);
                 cluster.request(place, |request| Input::Reset { request, store });
             }
         })?;
         if self.has(Capability::Joining) {
-            let is_removed =
-                |configuration: &Configuration| configuration.member_of(node).is_none();
+            let is_removed = |members: &Configuration| members.member_of(node).is_none();
             self.change(&MemberChange::Remove { node }, is_removed)?;
             self.add_voter(place)?;
         }
@@ -226,28 +182,27 @@ impl<R: Runtime> Cluster<R> {
     /// Makes a node a cluster of one, with a new store id.
     fn leave(&mut self) -> Result<(), String> {
         let place = self.pick();
-        let cluster = ClusterId(u128::MAX);
-        let store = StorageId(u128::MAX);
-        let expect = CLUSTER;
         let solo = |request| Input::Solo {
             request,
-            expect,
-            cluster,
-            store,
+            expect: CLUSTER,
+            cluster: SOLO,
+            store: StorageId(u128::MAX),
             term_min: raft_core::Term(0),
         };
-        let is_done = |run: &Self| run.seats[place].durable.0.cluster == cluster;
+        let is_done = |run: &Self| run.identity(place).cluster == SOLO;
         self.reach("a cluster of one", is_done, |run| run.request(place, solo))?;
+        self.start_again(place)
+    }
+
+    /// Cuts the power of a node, and waits until it has started.
+    fn start_again(&mut self, place: usize) -> Result<(), String> {
         self.lose_power(place);
-        self.reach(
-            "a start",
-            |cluster| cluster.seats[place].down_until.is_none(),
-            |_| {},
-        )
+        let runs = |cluster: &Self| cluster.servers[place].runs();
+        self.reach("a start", runs, |_| {})
     }
 
     fn add_voter(&mut self, place: usize) -> Result<(), String> {
-        let member = self.seats[place].durable.0.member;
+        let member = self.identity(place).member;
         let address = format!("node {}", member.node);
         let change = MemberChange::AddVoter { member, address };
         self.change(&change, |configuration| configuration.is_voter(member))?;
@@ -261,90 +216,40 @@ impl<R: Runtime> Cluster<R> {
     ) -> Result<(), String> {
         self.allow_faults();
         let is_done = |cluster: &Self| {
-            let leader = cluster.leader().map(|(_, status)| status);
-            let committed = leader.filter(|status| status.configured.index <= status.commit_index);
-            let configuration = committed.map(|status| status.configuration);
-            configuration.is_some_and(|configuration| {
-                configuration.outgoing.is_empty() && holds(configuration)
+            cluster.leader(SINGLE).is_some_and(|(_, status)| {
+                let is_committed = status.configured.index <= status.commit_index;
+                let members = status.configuration;
+                is_committed && members.outgoing.is_empty() && holds(members)
             })
         };
-        self.reach("new members", is_done, |cluster| {
-            cluster.request_change(change)
-        })
-    }
-
-    /// Cuts the power of nodes once all nodes agree, and waits until they agree again.
-    fn restart(&mut self, places: impl Iterator<Item = usize>) -> Result<(), String> {
-        self.agree()?;
-        places.for_each(|place| self.lose_power(place));
-        self.agree()
-    }
-
-    /// Waits until there is a leader, all nodes have applied the same commands, and none has more to do.
-    fn agree(&mut self) -> Result<(), String> {
-        let agrees = |cluster: &Self| {
-            let Some((_, leader)) = cluster.is_idle().then(|| cluster.leader()).flatten() else {
-                return false;
-            };
-            cluster.seats.iter().all(|seat| {
-                let own = seat.status().map(|own| (own.last, own.last_applied));
-                own == Some((leader.last, leader.last.index))
-                    && seat.ask("applied").applied() == cluster.history.journal
-            })
-        };
-        self.reach("all nodes to apply the same commands", agrees, |_| {})
-    }
-
-    /// Returns the node that leads in the latest term, once it has committed an entry of that term.
-    fn leader(&self) -> Option<(usize, Status<'_>)> {
-        let seats = self.seats.iter().enumerate();
-        let running = seats.filter_map(|(place, seat)| Some((place, seat.status()?)));
-        let leaders = running.filter(|(_, status)| status.role == RoleKind::Leader);
-        let (place, status) = leaders.max_by_key(|(_, status)| status.term)?;
-        let has_committed = status.terms().term(status.commit_index) == Some(status.term);
-        has_committed.then_some((place, status))
+        self.reach("new members", is_done, |run| run.request_change(change))
     }
 
     /// Returns the leader and its last index.
     fn end_of_log(&self) -> (usize, Index) {
-        let leader = self
-            .leader()
-            .map(|(place, status)| (place, status.last.index));
-        leader.unwrap_or_default()
+        let leader = self.leader(SINGLE);
+        leader.map_or_default(|(place, status)| (place, status.last.index))
     }
 
     fn has(&self, part: Capability) -> bool {
-        self.seats[0].ask("parts").parts().contains(&part)
+        self.servers[0].subject.runtime.parts().contains(&part)
     }
 
-    fn allow_faults(&mut self) {
-        self.lossy_until = self.now + Span(8 * self.timeout.0);
-        self.fuses = 3;
-    }
-
-    /// Proposes a new command, which is not valid text.
-    fn propose(&mut self, place: usize) {
-        self.propose_command(place, command_of(RequestId(self.history.requests + 1)));
-    }
-
-    fn propose_command(&mut self, place: usize, command: Bytes) {
-        self.history.requests += 1;
-        let at = self.now;
-        let request = RequestId(self.history.requests);
-        self.history.proposed.insert(request, command.clone());
-        self.seats[place].tell("propose", |runtime| runtime.propose(at, request, command));
+    /// Returns the latest identity of a node that was reported as durable.
+    fn identity(&self, place: usize) -> Identity {
+        self.servers[place].stores.known[&SINGLE].durable.0
     }
 
     fn take_snapshot(&mut self, place: usize) {
         if self.has(Capability::Snapshots) {
-            self.seats[place].tell("take_snapshot", |runtime| runtime.take_snapshot(self.now));
-            self.light_fuse(place, 20);
+            self.servers[place].tell("take_snapshot", |to| to.runtime.take_snapshot(self.now));
+            self.plan_power_loss(place, 20);
         }
     }
 
     /// Asks the leader for a change. A request that is delayed beyond the next change has no effect.
     fn request_change(&mut self, change: &MemberChange) {
-        if let Some((place, status)) = self.leader() {
+        if let Some((place, status)) = self.leader(SINGLE) {
             let mut change = MembershipChange::new([change.clone()]);
             change.expect = Some(status.configured);
             self.request(place, |request| Input::ChangeMembership { request, change });
@@ -352,7 +257,7 @@ impl<R: Runtime> Cluster<R> {
     }
 
     fn request(&mut self, place: usize, input: impl FnOnce(RequestId) -> Input) {
-        self.history.requests += 1;
-        self.seats[place].hear(self.now, input(RequestId(self.history.requests)));
+        let input = input(self.ledger.new_request());
+        self.servers[place].tell("handle", |server| server.hear(self.now, input));
     }
 }

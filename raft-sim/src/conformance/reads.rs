@@ -2,61 +2,27 @@
 //!
 //! Invariant: a command that any node has applied is committed, so every read that begins later has to see it.
 
-use std::collections::BTreeMap;
-
-use raft_core::RequestId;
+use raft_core::Identity;
 
 const ASK: &str = "pass every read to the node with `Consistency::Linearizable`, even on a leader: use `Input::Read` or \
     `Replica::query`";
 const WAIT: &str = "without a replica, hold the read until the index of `Outcome::ReadReady` is applied, and answer after \
     no other outcome";
 
-/// The reads of one cluster.
-#[derive(Default)]
-pub(super) struct Reads {
-    open: BTreeMap<RequestId, Read>,
-    /// The latest read that a node has answered.
-    pub(super) answered: Option<RequestId>,
-}
-
-struct Read {
+/// A read that was not answered.
+pub(super) struct Read {
+    pub(super) replica: Identity,
     /// The number of commands that were applied when it began.
-    applied: usize,
+    pub(super) applied: usize,
     /// Whether its node has been cut off since then.
-    is_cut_off: bool,
+    pub(super) is_cut_off: bool,
 }
 
-impl Reads {
-    pub(super) fn begin(&mut self, request: RequestId, applied: usize, is_cut_off: bool) {
-        self.open.insert(
-            request,
-            Read {
-                applied,
-                is_cut_off,
-            },
-        );
-    }
-
-    /// Records that all nodes can reach a majority again.
-    pub(super) fn reconnect(&mut self) {
-        for read in self.open.values_mut() {
-            read.is_cut_off = false;
-        }
-    }
-
+impl Read {
     /// Checks an answer. `proposed` is the number of commands that the cluster was ever given.
-    pub(super) fn check(
-        &mut self,
-        request: RequestId,
-        found: usize,
-        proposed: usize,
-    ) -> Result<(), String> {
-        let Read {
-            applied,
-            is_cut_off,
-        } = self.open.remove(&request).ok_or_else(|| unknown(request))?;
-        self.answered = self.answered.max(Some(request));
-        Err(if is_cut_off {
+    pub(super) fn check(&self, found: usize, proposed: usize) -> Result<(), String> {
+        let applied = self.applied;
+        Err(if self.is_cut_off {
             format!(
                 "answers a read while it cannot reach a majority: {ASK}, and do not answer one that fails"
             )
@@ -72,13 +38,4 @@ impl Reads {
             return Ok(());
         })
     }
-}
-
-/// Describes an answer to something else than a pending read.
-pub(super) fn unknown(request: RequestId) -> String {
-    let advice = "call `Out::answer` once for a read, and `Out::acknowledge` for a command";
-    format!(
-        "answers request {}, which is no pending read: {advice}",
-        request.0
-    )
 }

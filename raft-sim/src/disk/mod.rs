@@ -5,6 +5,7 @@
 //! File names are those of the last sync of the directory, or the latest ones. With blocks larger than a sector,
 //! each block with an unsynced write is destroyed.
 
+mod faults;
 mod file;
 mod injection;
 mod operations;
@@ -18,6 +19,8 @@ use raft_core::wal::DiskError;
 use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng, SeedableRng};
 
+pub use self::faults::DiskFaults;
+pub(crate) use self::faults::Operation;
 use self::file::{Blocks, File, index};
 use self::injection::SharedInjector;
 pub(crate) use self::injection::{Extent, Injection, Injector};
@@ -92,6 +95,7 @@ struct Contents {
     /// The number of operations after which the machine turns off, so that all later ones fail.
     operations_max: Option<u64>,
     injector: Option<SharedInjector>,
+    faults: Option<DiskFaults>,
     /// The last copy that the injector has asked for.
     copy: Option<MemoryDisk>,
     syncs: u64,
@@ -445,6 +449,14 @@ impl MemoryDisk {
     /// are remounted. A power failure ends it, too.
     pub fn set_read_only(&self, read_only: bool) {
         self.contents().read_only = read_only;
+    }
+
+    /// Whether the power has failed in the middle of its work, so that it refuses all of it.
+    pub(crate) fn is_off(&self) -> bool {
+        let contents = self.contents();
+        contents
+            .operations_max
+            .is_some_and(|max| contents.operations >= max)
     }
 
     pub(crate) fn is_read_only(&self) -> bool {

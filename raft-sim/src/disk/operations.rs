@@ -3,7 +3,7 @@
 use raft_core::wal::{Disk, DiskError};
 
 use super::file::{File, index};
-use super::{BAD_SECTOR, Extent, MemoryDisk, MemoryFile, On, SECTOR_BYTES, not_found};
+use super::{BAD_SECTOR, Extent, MemoryDisk, MemoryFile, On, Operation, SECTOR_BYTES, not_found};
 
 impl Disk for MemoryDisk {
     type File = MemoryFile;
@@ -38,6 +38,7 @@ impl Disk for MemoryDisk {
     ) -> Result<usize, DiskError> {
         let mut contents = self.contents();
         contents.attempt("reading", On::File(file.0))?;
+        contents.check_faults(*file, Operation::ReadLog, Operation::ReadSnapshot)?;
         if !contents.files[&file.0]
             .is_readable(index(offset)..index(offset).saturating_add(buffer.len()))
         {
@@ -71,6 +72,8 @@ impl Disk for MemoryDisk {
         bytes: &[u8],
     ) -> Result<(), DiskError> {
         let mut contents = self.contents();
+        contents.check_faults(*file, Operation::WriteLog, Operation::WriteSnapshot)?;
+        contents.check_faults(*file, Operation::GrowLog, Operation::WriteSnapshot)?;
         let is_injected = contents.injector.is_some();
         let extent = Extent {
             bytes: bytes.len() as u64,
@@ -108,7 +111,8 @@ impl Disk for MemoryDisk {
             }
             return Err(error);
         }
-        if core::mem::take(&mut contents.failing_sync) {
+        let injected = contents.check_faults(*file, Operation::SyncLog, Operation::WriteSnapshot);
+        if core::mem::take(&mut contents.failing_sync) || injected.is_err() {
             // The kernel marks the pages as clean after the error, so they are never written to the device.
             contents.drop_unsynced(file.0);
             contents.read_only = contents.guarded;

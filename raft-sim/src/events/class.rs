@@ -1,7 +1,7 @@
 //! The classes of events that stories and the shrinker tell apart.
 //!
-//! The variants of [`Happening`] are public, and carry these distinctions only in their text. So
-//! this module writes the words that mark a class, and no other module reads them.
+//! The variants of [`Happening`] carry these distinctions only in their text. So this module writes
+//! the words that mark a class, and no other module reads them.
 
 use std::fmt;
 

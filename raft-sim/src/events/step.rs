@@ -12,24 +12,24 @@ use super::order::AdminCommand;
 
 /// A scheduled crash of a process, with or without a power failure of its machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Death {
+pub(crate) struct Death {
     /// The number of actions that the node still executes.
-    pub actions: u32,
+    pub(crate) actions: u32,
     /// The pattern of a power failure, if there is one: see [`MemoryDisk::lose_power`](crate::MemoryDisk::lose_power).
-    pub power: Option<u64>,
+    pub(crate) power: Option<u64>,
 }
 
 /// A command of a session, as recorded in a schedule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Repeat {
+pub(crate) struct Repeat {
     /// The first request that sent the command.
-    pub command: u64,
+    pub(crate) command: u64,
     /// The request that registered the session.
-    pub registers: u64,
+    pub(crate) registers: u64,
     /// The command's number in the session.
-    pub sequence: Sequence,
+    pub(crate) sequence: Sequence,
     /// The lowest sequence number for which the client has no reply.
-    pub lowest: Sequence,
+    pub(crate) lowest: Sequence,
 }
 
 impl Repeat {
@@ -44,20 +44,20 @@ impl Repeat {
 
 /// Name of a message: its contents, and its number among messages with the same contents.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Sent {
+pub(crate) struct Sent {
     /// The sender.
-    pub from: NodeId,
+    pub(crate) from: NodeId,
     /// The receiver.
-    pub to: NodeId,
+    pub(crate) to: NodeId,
     /// Kind and contents.
-    pub text: String,
+    pub(crate) text: String,
     /// Number among equal messages, from 1.
-    pub nth: u32,
+    pub(crate) nth: u32,
 }
 
 /// A connection problem that a node's transport reports about a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Trouble {
+pub(crate) enum Trouble {
     /// Messages to the peer may be lost.
     Unreachable,
     /// The peer refuses connections: its process ended.
@@ -75,12 +75,7 @@ impl fmt::Display for Trouble {
 
 /// An event in a schedule.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[expect(
-    missing_docs,
-    reason = "the documentation of the variants covers the fields"
-)]
-#[non_exhaustive]
-pub enum Step {
+pub(crate) enum Step {
     /// A timer of a node expires.
     Timeout { node: NodeId },
     /// A message arrives.
@@ -176,8 +171,7 @@ macro_rules! node_of {
 
 impl Step {
     /// Returns the node that the step concerns.
-    #[must_use]
-    pub const fn node(&self) -> NodeId {
+    pub(crate) const fn node(&self) -> NodeId {
         *node_of!(self)
     }
 
@@ -227,13 +221,13 @@ impl Step {
 
 /// A step with its time, and whether the node acts on it immediately.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Line {
+pub(crate) struct Line {
     /// The step.
-    pub step: Step,
+    pub(crate) step: Step,
     /// Lower limit for the time on the node's clock.
-    pub at: Option<Time>,
+    pub(crate) at: Option<Time>,
     /// Whether the node acts immediately, without waiting for more inputs.
-    pub acts: bool,
+    pub(crate) acts: bool,
 }
 
 impl Sent {
@@ -303,11 +297,11 @@ impl fmt::Display for Line {
 /// A text that is not a line of a schedule.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("expected {expected}, found \"{found}\"")]
-pub struct LineError {
+pub(crate) struct LineError {
     /// Expected text.
-    pub expected: &'static str,
+    pub(crate) expected: &'static str,
     /// Actual text.
-    pub found: String,
+    pub(crate) found: String,
 }
 
 impl LineError {

@@ -104,6 +104,7 @@ pub struct TraceEvent {
     /// Simulated time, in nanoseconds.
     pub at: Time,
     /// The event.
+    #[doc(hidden)]
     pub what: Happening,
 }
 
@@ -268,7 +269,6 @@ fn entry_text(entry: &Entry) -> (Term, String) {
 }
 
 /// Returns the name of a message.
-#[must_use]
 pub(crate) fn message_name(body: &Body) -> &'static str {
     match body {
         Body::RequestPreVote { .. } => "RequestPreVote",
@@ -295,6 +295,8 @@ pub(crate) fn message_name(body: &Body) -> &'static str {
         Body::SnapshotChunk { .. } => match Extension::of(body) {
             Some(Extension::AskReadiness { .. }) => "AskReadiness",
             Some(Extension::Readiness { .. }) => "Readiness",
+            Some(Extension::AskVariants) => "AskVariants",
+            Some(Extension::KnownVariants(_)) => "KnownVariants",
             None => "SnapshotChunk",
         },
         Body::NoSnapshot => "NoSnapshot",
@@ -305,19 +307,24 @@ pub(crate) fn message_name(body: &Body) -> &'static str {
         Body::StateWrong { .. } => "StateWrong",
         Body::ClientAddress { .. } => "ClientAddress",
         Body::Fitness { .. } => "Fitness",
+        Body::DiskReport { .. } => "DiskReport",
+        Body::SnapshotProgress { .. } => "SnapshotProgress",
+        Body::AskInitialState { .. } => "AskInitialState",
+        Body::InitialState { .. } => "InitialState",
+        Body::ProposalsReceipt => "ProposalsReceipt",
+        Body::ControlUnderWay => "ControlUnderWay",
     }
 }
 
 /// Formats the contents of a message, without ids that only distinguish exchanges: the text stays the same if
 /// other events are removed from the run.
-#[must_use]
 pub(crate) fn message_text(envelope: &Envelope) -> String {
     let term = envelope.term;
     match &envelope.body {
         Body::RequestPreVote { last } | Body::RequestVote { last, .. } => {
             format!("term={} last={}", envelope.session.term, id(*last))
         }
-        Body::PreVoteReply { granted } | Body::VoteReply { granted } => {
+        Body::PreVoteReply { granted, .. } | Body::VoteReply { granted, .. } => {
             format!("term={} granted={granted}", envelope.session.term)
         }
         Body::AppendEntries {
@@ -341,7 +348,11 @@ pub(crate) fn message_text(envelope: &Envelope) -> String {
             let disk = disk_text(*disk);
             format!("term={term} received={received} matched={matched}{disk}")
         }
-        Body::StaleTerm | Body::ForwardRead { .. } | Body::AskVersions => format!("term={term}"),
+        Body::StaleTerm
+        | Body::ForwardRead { .. }
+        | Body::AskVersions
+        | Body::ProposalsReceipt
+        | Body::ControlUnderWay => format!("term={term}"),
         Body::ForwardProposals { commands } => {
             forwarded_text(term, commands.iter().filter_map(op_of))
         }
@@ -367,15 +378,16 @@ pub(crate) fn message_text(envelope: &Envelope) -> String {
             offset,
             total,
             bytes,
-        } => match Extension::of(&envelope.body) {
-            Some(Extension::AskReadiness { commit, .. }) => format!("term={term} commit={commit}"),
-            Some(Extension::Readiness { readiness, .. }) => format!("term={term} {readiness:?}"),
-            None => {
-                let length = bytes.len();
-                format!("of={} offset={offset} bytes={length} of {total}", id(*of))
-            }
-        },
-        Body::NoSnapshot | Body::ClientAddress { .. } => String::new(),
+        } => extension_text(envelope).unwrap_or_else(|| {
+            let length = bytes.len();
+            format!("of={} offset={offset} bytes={length} of {total}", id(*of))
+        }),
+        Body::NoSnapshot
+        | Body::ClientAddress { .. }
+        | Body::AskInitialState { .. }
+        | Body::InitialState { .. } => String::new(),
+        Body::DiskReport { disk } => format!("disk={}", disk.as_str()),
+        Body::SnapshotProgress { received_bytes, .. } => format!("received={received_bytes}"),
         Body::KnownVersions { versions } => format!("term={term} {versions}"),
         Body::CompareStates { index } | Body::StateWrong { index } => format!("after={index}"),
         Body::Fitness {
@@ -384,6 +396,16 @@ pub(crate) fn message_text(envelope: &Envelope) -> String {
         } => format!("priority={priority} healthy={is_healthy}"),
         Body::StateHash { index, hash, .. } => format!("after={index} hash={hash:016x}"),
     }
+}
+
+/// Formats the contents of an extension message, if this is one.
+fn extension_text(envelope: &Envelope) -> Option<String> {
+    let term = envelope.term;
+    Some(match Extension::of(&envelope.body)? {
+        Extension::AskReadiness { commit, .. } => format!("term={term} commit={commit}"),
+        Extension::Readiness { readiness, .. } => format!("term={term} {readiness:?}"),
+        Extension::AskVariants | Extension::KnownVariants(_) => String::new(),
+    })
 }
 
 /// Formats the contents of a message with forwarded requests.
@@ -476,7 +498,7 @@ impl fmt::Display for Happening {
 
 /// A time printed in milliseconds.
 #[derive(Clone, Copy, Debug)]
-pub struct Clock(pub Time);
+pub(crate) struct Clock(pub(crate) Time);
 
 impl fmt::Display for Clock {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

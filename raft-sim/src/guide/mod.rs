@@ -45,13 +45,14 @@ pub mod link_graphs {}
 #[doc = include_str!("../../docs/planted-bugs.md")]
 pub mod planted_bugs {}
 
+/// [checklist]: ../../../raft_core/guide/driving/index.html#checklist
+/// [engine-test]: ../../../raft_core/guide/engine/index.html#test-your-driver
 /// [fuzzing]: crate::guide::fuzzing
 /// [hotel]: crate::guide::files#raft-simtestslongown_codehotelmodrs
 /// [own_host]: crate::guide::examples::own_host
 /// [own_runtime]: crate::guide::examples::own_runtime
 /// [redb_store]: crate::guide::examples::redb_store
 /// [simulated_client]: ../../../raft_threaded/guide/examples/simulated_client/index.html
-/// [tokio_redb]: crate::guide::examples::tokio_redb
 /// [`raft_sim::client`]: crate::client
 /// [`ClusterClient`]: raft_core::remote::ClusterClient
 /// [`Runtime`]: crate::conformance::Runtime
@@ -67,7 +68,7 @@ pub mod programs {}
 /// [incidents]: ../../../raft_threaded/guide/incidents/index.html
 /// [invariant]: crate::guide::files#raft-simsrcjudgeinvariantrs
 /// [many-groups]: ../../../raft_core/guide/many_groups/index.html
-/// [scenario]: crate::guide::files#raft-simsrctoolsscenariomodrs
+/// [scenario]: crate::guide::files#raft-simsrcscenariomodrs
 /// [shared-log-format]: ../../../raft_core/guide/shared_log_format/index.html
 /// [testing]: crate::guide::testing
 #[doc = concat!("[timeline]: data:image/png;base64,", include_str!("timeline.png.base64"))]
@@ -98,7 +99,7 @@ pub mod testing {}
 /// [rules]: ../../../raft_core/guide/rules/index.html
 /// [simulator]: crate::guide::simulator
 /// [the-targets-of-this-project]: crate::guide::fuzzing#the-targets-of-this-project
-/// [torture]: crate::guide::files#raft-threadedtestsfaultstorturemodrs
+/// [torture]: crate::guide::files#raft-threadedraft-kvtestsfaultstorturemodrs
 #[doc = ""]
 #[doc = include_str!("../../docs/verification.md")]
 pub mod verification {}
@@ -111,11 +112,6 @@ pub mod examples {
     #[doc = include_str!("../../examples/bank.rs")]
     /// ````
     pub mod bank {}
-    /// # `raft-sim/examples/durable_replica.rs`
-    /// ````rust
-    #[doc = include_str!("../../examples/durable_replica.rs")]
-    /// ````
-    pub mod durable_replica {}
     /// # `raft-sim/examples/own_host.rs`
     /// ````rust
     #[doc = include_str!("../../examples/own_host.rs")]
@@ -140,32 +136,24 @@ pub mod examples {
     #[doc = include_str!("../../examples/queue_commands.rs")]
     /// ````
     pub mod queue_commands {}
+    /// # `raft-sim/examples/redb_log/main.rs`
+    /// ````rust
+    #[doc = include_str!("../../examples/redb_log/main.rs")]
+    /// ````
+    /// # `raft-sim/examples/redb_log/file.rs`
+    /// ````rust
+    #[doc = include_str!("../../examples/redb_log/file.rs")]
+    /// ````
+    /// # `raft-sim/examples/redb_log/store.rs`
+    /// ````rust
+    #[doc = include_str!("../../examples/redb_log/store.rs")]
+    /// ````
+    pub mod redb_log {}
     /// # `raft-sim/examples/redb_store.rs`
     /// ````rust
     #[doc = include_str!("../../examples/redb_store.rs")]
     /// ````
     pub mod redb_store {}
-    /// # `raft-sim/examples/tokio_redb/main.rs`
-    /// ````rust
-    #[doc = include_str!("../../examples/tokio_redb/main.rs")]
-    /// ````
-    /// # `raft-sim/examples/tokio_redb/check.rs`
-    /// ````rust
-    #[doc = include_str!("../../examples/tokio_redb/check.rs")]
-    /// ````
-    /// # `raft-sim/examples/tokio_redb/driver.rs`
-    /// ````rust
-    #[doc = include_str!("../../examples/tokio_redb/driver.rs")]
-    /// ````
-    /// # `raft-sim/examples/tokio_redb/server.rs`
-    /// ````rust
-    #[doc = include_str!("../../examples/tokio_redb/server.rs")]
-    /// ````
-    /// # `raft-sim/examples/tokio_redb/store.rs`
-    /// ````rust
-    #[doc = include_str!("../../examples/tokio_redb/store.rs")]
-    /// ````
-    pub mod tokio_redb {}
 }
 
 /// Other files to which the pages link.
@@ -183,9 +171,9 @@ pub mod examples {
 #[doc = include_str!("../../src/judge/invariant.rs")]
 /// ````
 ///
-/// # `raft-sim/src/tools/scenario/mod.rs`
+/// # `raft-sim/src/scenario/mod.rs`
 /// ````rust
-#[doc = include_str!("../../src/tools/scenario/mod.rs")]
+#[doc = include_str!("../../src/scenario/mod.rs")]
 /// ````
 ///
 /// # `raft-sim/tests/cluster/links.rs`
@@ -213,10 +201,10 @@ pub mod examples {
 #[doc = include_str!("../../tests/planted_bugs.rs")]
 /// ````
 ///
-/// # `raft-threaded/tests/faults/hosts/mod.rs`
+/// # `raft-threaded/raft-kv/tests/faults/torture/mod.rs`
 /// See this path in the repository.
 ///
-/// # `raft-threaded/tests/faults/torture/mod.rs`
+/// # `raft-threaded/tests/faults/hosts/mod.rs`
 /// See this path in the repository.
 #[cfg(not(doctest))]
 pub mod files {}

@@ -2,8 +2,7 @@
 //!
 //! Invariant: every statement about an operation follows from the operations of its key.
 
-use std::fmt;
-use std::ptr;
+use std::{fmt, ptr};
 
 use raft_core::collections::sort_by_key;
 
@@ -25,19 +24,22 @@ pub struct Counterexample {
     /// The JSON text of the key, or an empty string if the history has no keys.
     pub key: String,
     /// The relevant operations, by invocation.
+    #[doc(hidden)]
     pub operations: Vec<Shown>,
     /// The value of the key before these operations.
     pub start: Value,
     /// The earlier operation that shows this value, if there is one.
     pub started_by: Option<Operation>,
     /// The longest possible order, as positions in `operations`.
+    #[doc(hidden)]
     pub order: Vec<usize>,
     /// The value of the key after this order.
     pub value: Value,
     /// The operations of which one must come next, but none can.
+    #[doc(hidden)]
     pub impossible: Vec<Impossible>,
     /// Operations that could come next, but make none of the impossible ones possible, as positions in `operations`.
-    pub useless: Vec<usize>,
+    pub(super) useless: Vec<usize>,
     /// The total number of operations on this key.
     pub operations_of_key: usize,
 }

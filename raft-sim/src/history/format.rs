@@ -10,7 +10,7 @@ use super::explain::list;
 use super::json::{Fields, Json};
 use super::model::ModelKind;
 use super::operation::{Call, Operation, Value};
-use super::pairing::{History, pair};
+use super::pairing::{Operations, pair};
 
 /// An error in a history file.
 #[derive(Debug, thiserror::Error)]
@@ -104,17 +104,17 @@ pub(super) type Event = (Head, Kind);
 
 /// Reads a history. Returns its operations in the order of their invocations.
 ///
-/// Lines without information, such as those of failed reads, are skipped. [`History::parse`] also counts them. The
-/// [module](super) describes the format.
+/// Lines without information, such as those of failed reads, are skipped. The [module](super)
+/// describes the format.
 ///
 /// # Errors
 ///
 /// The first line that cannot be read or parsed; otherwise the first one by time that contradicts earlier ones.
 pub fn parse(text: impl BufRead, model: ModelKind) -> Result<Vec<Operation>, HistoryError> {
-    History::parse(text, model).map(|history| history.operations)
+    Operations::parse(text, model).map(|history| history.operations)
 }
 
-impl History {
+impl Operations {
     /// Reads a history.
     ///
     /// # Errors

@@ -55,7 +55,7 @@
 //!   completions. For a `read` this is `[key, null]`.
 //! - **Without any `time`**, the order of the lines counts.
 //! - **Skipped lines**: those of the process `nemesis`, of failed operations, and of reads without a result.
-//!   [`History::parse`] counts them. Another `f` of a client is an error, because it may have changed a value.
+//!   `raft-sim check` counts them. Another `f` of a client is an error, because it may have changed a value.
 //!
 //! An operation precedes another one if it returned at an earlier time than the other was invoked. At equal times
 //! they are concurrent.
@@ -88,9 +88,15 @@ mod shrink;
 mod zones;
 
 pub use self::check::{Verdict, check};
-pub use self::explain::{Counterexample, Impossible, Shown};
+pub use self::explain::Counterexample;
 pub use self::format::{HistoryError, parse, to_json_lines};
 pub use self::model::{ModelKind, UnknownModel};
 pub use self::operation::{Call, Lines, Operation, Value};
-pub use self::pairing::{History, Skipped};
 pub use self::picture::picture;
+
+// Not part of the API: only the command `raft-sim` and the tests of this crate use these.
+#[doc(hidden)]
+pub use self::{
+    explain::{Impossible, Shown},
+    pairing::{Operations, Skipped},
+};

@@ -12,7 +12,7 @@ use super::operation::{Call, Lines, Operation, Value};
 /// The content of a history file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct History {
+pub struct Operations {
     /// The operations, in the order of their invocations.
     pub operations: Vec<Operation>,
     /// The numbers of skipped lines.
@@ -70,9 +70,9 @@ struct Open {
 }
 
 /// Matches invocations with their completions.
-pub(super) fn pair(events: Vec<Event>) -> Result<History, HistoryError> {
+pub(super) fn pair(events: Vec<Event>) -> Result<Operations, HistoryError> {
     let mut open: BTreeMap<u64, Open> = BTreeMap::new();
-    let mut history = History::default();
+    let mut history = Operations::default();
     let operations = &mut history.operations;
     let skipped = &mut history.skipped;
     for (head, kind) in events {

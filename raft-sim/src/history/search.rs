@@ -96,7 +96,7 @@ struct Candidate<'a> {
     source: usize,
     invoked: u64,
     /// If the outcome is unknown: the latest earlier such operation with the same step.
-    twin: Option<usize>,
+    previous_equal: Option<usize>,
 }
 
 #[derive(Clone, Copy)]
@@ -148,19 +148,19 @@ impl<'a> Search<'a> {
         let mut required = Vec::new();
         let mut times = Vec::new();
         let mut optional = Vec::new();
-        let mut twins = BTreeMap::new();
+        let mut latest_by_step = BTreeMap::new();
         for item in &items {
             let mut candidate = Candidate {
                 step: states.step(item.call),
                 source: item.source,
                 invoked: item.invoked,
-                twin: None,
+                previous_equal: None,
             };
             if let Some(returned) = item.returned {
                 required.push(candidate);
                 times.push((item.invoked, returned));
             } else {
-                candidate.twin = twins.insert(candidate.step, optional.len());
+                candidate.previous_equal = latest_by_step.insert(candidate.step, optional.len());
                 optional.push(candidate);
             }
         }
@@ -265,9 +265,14 @@ impl<'a> Search<'a> {
 
     /// Returns the state after an operation of unknown outcome, if the order is still in normal form.
     fn try_optional(&self, place: usize) -> Option<State> {
-        let Candidate { step, twin, .. } = self.optional[place];
+        let Candidate {
+            step,
+            previous_equal,
+            ..
+        } = self.optional[place];
         if self.optional_done.contains(place)
-            || twin.is_some_and(|twin| !self.optional_done.contains(twin))
+            || previous_equal
+                .is_some_and(|previous_equal| !self.optional_done.contains(previous_equal))
             || (self.after_optional && step.is_write())
         {
             return None;

@@ -41,9 +41,14 @@ use self::clusters::{Lineage, Source};
 use self::evidence::{Covered, Evidence, Gap, Notes};
 use self::links::{BadLink, Passed};
 use self::members::Members;
-pub use self::outages::Outage;
 use self::replayed::Replayed;
-pub use self::schedule::{Repeated, ScheduleRefusal};
+
+// Not part of the API: only the command `raft-sim` and the tests of this crate use these.
+#[doc(hidden)]
+pub use self::{
+    outages::Outage,
+    schedule::{Repeated, ScheduleRefusal},
+};
 
 /// The replays of some recordings on one time line. `Display` prints a summary for operators.
 #[derive(Debug)]
@@ -208,7 +213,7 @@ impl Incident {
     }
 
     /// Returns the periods in which clients were not served, in the order of time.
-    #[must_use]
+    #[doc(hidden)]
     pub fn outages(&self) -> &[Outage] {
         &self.outages
     }

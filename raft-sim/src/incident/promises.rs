@@ -113,7 +113,7 @@ impl Promises {
         | Body::HeartbeatReply { matched, .. } = &envelope.body
         {
             self.check_acknowledgement(envelope, *matched)
-        } else if let Body::VoteReply { granted: true } = &envelope.body {
+        } else if let Body::VoteReply { granted: true, .. } = &envelope.body {
             self.check_vote(envelope)
         } else if let Body::RequestVote { .. } = &envelope.body {
             self.check_campaign(envelope)

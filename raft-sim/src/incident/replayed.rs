@@ -11,8 +11,8 @@ use raft_core::{
 };
 
 use super::promises::Promises;
-use crate::base::panics::caught;
 use crate::events::trace::{Happening, message_name, message_text};
+use crate::panics::caught;
 
 /// A message that a node sent or received.
 #[derive(Clone, Debug)]

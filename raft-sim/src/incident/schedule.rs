@@ -285,6 +285,7 @@ impl Incident {
     /// # Errors
     ///
     /// If a recording is missing, or the members were not in the cluster from the beginning.
+    #[doc(hidden)]
     pub fn schedule(&self) -> Result<Repeated, ScheduleRefusal> {
         let (voters, options) = self.beginning()?;
         if let Some(node) = self.nodes.iter().find(|node| node.changes_members) {

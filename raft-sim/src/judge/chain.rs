@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 
 use raft_core::{Entry, EntryId, Index, Payload, Term};
 
-use crate::base::hash::{mix, mix_bytes};
+use crate::hash::{mix, mix_bytes};
 
 /// The last entry of a log, with the chain hash of the log up to it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use raft_core::replica::{Command as _, command_of};
 use raft_core::{
-    Bytes, Configuration, EntryId, Index, Member, Members, NodeId, Payload, RoleKind, Span, Status,
-    Term, Time, Versions,
+    Boot, Bytes, Configuration, Entry, EntryId, HardState, Index, Member, Members, NodeId, Payload,
+    Persist, PersistId, RoleKind, SnapshotMark, SnapshotMeta, Span, Status, Term, Time, Versions,
 };
 
 use super::chain::Link;
@@ -118,7 +118,7 @@ impl<S: Machine> Judge<S> {
         if ghost.member == member {
             return ghost.durable.get(index);
         }
-        self.graves.get(&member)?.get(index)
+        self.lost_logs.get(&member)?.get(index)
     }
 
     pub(super) fn durable(&self, node: NodeId, index: Index) -> Option<Link> {
@@ -178,6 +178,33 @@ impl<S: Machine> Judge<S> {
         self.state.founded(&configuration);
         self.machines.founded(&configuration);
         self.requests.founded(&configuration);
+    }
+
+    /// Records a store that begins with an imported snapshot. It stands for a committed entry with
+    /// its configuration.
+    pub(crate) fn imported(&mut self, member: Member, meta: &SnapshotMeta) {
+        let entry = Entry {
+            id: meta.id,
+            payload: Payload::Configuration(meta.configuration.clone()),
+        };
+        let hard_state = HardState {
+            term: meta.term,
+            ..HardState::default()
+        };
+        let write = Persist {
+            id: PersistId(0),
+            store: member.store,
+            boot: Boot(0),
+            hard_state: Some(Box::new(hard_state)),
+            snapshot: Some(Box::new(SnapshotMark::Taken(meta.clone()))),
+            identity: None,
+            entries: [entry].into(),
+        };
+        self.written(member.node, &write);
+        self.commits.insert(meta.id.term, meta.id.index);
+        self.commit(member.node, member, meta.id.index);
+        // The snapshot has the versions.
+        self.has_begun = true;
     }
 
     /// Returns the effect of the next committed entry on clients and on the state.

@@ -80,10 +80,14 @@ impl<S: Machine> Judge<S> {
         self.ghost_mut(node).removed_at = Some(since);
     }
 
+    /// Records the time of a node's latest input, on its clock.
+    pub(crate) fn reads_clock(&mut self, node: NodeId, at: Time) {
+        self.ghost_mut(node).clock = at;
+    }
+
     /// Records an input of a node, at a time on its clock.
     pub(crate) fn given(&mut self, node: NodeId, at: Time, input: &Input) {
         let ghost = self.ghost_mut(node);
-        ghost.clock = at;
         if let Input::Receive(envelope) = input
             && ghost.leading.is_some()
         {

@@ -7,8 +7,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::base::disk::{Extent, Injection, Injector};
-use crate::base::draw::Draw;
+use crate::disk::{Extent, Injection, Injector};
+use crate::draw::Draw;
 
 /// The failures that each point gets if it occurs often enough. They differ in what survives.
 const FAILURES_WANTED: u64 = 3;

@@ -156,6 +156,20 @@ rules! {
     /// No two starts of a node forward proposals in the same session, even if its disk was rolled back. Otherwise the
     /// leader's reply to one proposal would acknowledge another.
     R1 StartsStayApart
+    /// Nodes with a list of peers never form a second cluster.
+    F1 OneCluster
+    /// Each first voter of a cluster was given the list of these voters.
+    F2 AgreedList
+    /// No voter is replaced automatically while its disk exists, or unless the list allows it.
+    F3 OnlyLostDisks
+    /// A node that was detached never becomes a member again by itself.
+    F4 DetachedStays
+    /// When all nodes are ready, all voters have their disks, so that one node may go.
+    F5 ReadyIsSafe
+    /// An imported cluster acknowledges no write before a majority of its list are voters.
+    F6 WritesWait
+    /// After the faults, all listed nodes are voters at their listed addresses, unless one was detached.
+    F7 FormationCompletes
 }
 
 impl Invariant {
@@ -190,6 +204,7 @@ impl Invariant {
                 | Self::StuckReplicaIsAlone
                 | Self::FullDisksHaveAWayOut
                 | Self::CallsProgress
+                | Self::FormationCompletes
         )
     }
 }

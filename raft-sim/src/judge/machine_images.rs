@@ -7,9 +7,9 @@ use super::invariant::Invariant;
 use super::machines::{Kind, MachineCheck};
 use super::own_store::settle;
 use super::requests::Checked;
-use super::state::MemberHistory;
-use crate::base::hash::mix;
-use crate::base::panics::naming;
+use super::state::ConfigurationLog;
+use crate::hash::mix;
+use crate::panics::naming;
 use crate::workload::coverage::Fact;
 use crate::workload::machine::{Machine, image_bytes, read_image};
 
@@ -44,7 +44,7 @@ impl<S: Machine> MachineCheck<S> {
         // The images of the other machines are needed only for a comparison.
         let encoding = self.original().canonical_image();
         let is_needed = |kind| {
-            encoding.is_some() || !matches!(kind, Kind::Twin | Kind::Encoded | Kind::Unqueried)
+            encoding.is_some() || !matches!(kind, Kind::Second | Kind::Encoded | Kind::Unqueried)
         };
         let mut images = self.each(
             || "`image`".into(),
@@ -114,7 +114,7 @@ pub(super) fn restore<S: Machine>(
     machine: &mut S,
     bytes: &[u8],
     id: EntryId,
-    members: &MemberHistory,
+    members: &ConfigurationLog,
     agreed: u32,
 ) -> Result<(), String> {
     let image = read_image(machine, bytes)?;

@@ -5,7 +5,7 @@ use raft_core::Span;
 use super::invariant::{Invariant, QUERY_CHANGES_STATE};
 use super::machines::{Kind, MachineCheck};
 use super::requests::Checked;
-use crate::base::text::contrasted;
+use crate::excerpts::contrasted;
 use crate::workload::coverage::Fact;
 use crate::workload::machine::{Machine, Witnessed, query_name};
 

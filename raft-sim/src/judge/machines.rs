@@ -1,6 +1,6 @@
 //! Direct checks of the user's state machine: it is deterministic, keeps its own invariant, and survives snapshots.
 //!
-//! Six machines get every committed change. Four never restore anything: the original, its twin, one that prefers
+//! Six machines get every committed change. Four never restore anything: the original, a second instance, one that prefers
 //! `apply_encoded`, as nodes do, and one that gets no queries. The other two keep replacing themselves by a machine that has
 //! restored their image: a new one, or one with an earlier state. Whatever they lose stays lost, until a reply shows it.
 //! `machine_images.rs` replaces these two. `machine_restarts.rs` adds machines for the user's store
@@ -18,11 +18,11 @@ use raft_core::{Bytes, Configuration, EntryId, Index, NodeId, Span};
 use super::invariant::{Invariant, OUTSIDE_THE_LOG, PART, QUERY_CHANGES_STATE};
 use super::own_store::{OwnStore, settle};
 use super::requests::{Broken, Checked, Effects};
-use super::state::{Change, MemberHistory};
-use crate::base::panics::{caught, naming, quietly};
-use crate::base::text::{contrasted, one_line, shortened};
+use super::state::{Change, ConfigurationLog};
 use crate::events::class::{EMITS, agreement_text, clock_text};
 use crate::events::trace::Happening;
+use crate::excerpts::{contrasted, one_line, shortened};
+use crate::panics::{caught, naming, quietly};
 use crate::workload::Hooks;
 use crate::workload::coverage::{Coverage, Fact};
 use crate::workload::events::events_text;
@@ -31,11 +31,11 @@ use crate::workload::machine::{Machine, OpId, Tagged, command_text};
 /// The request and its reply, if a change is a command.
 type Replied<S> = Checked<Option<(OpId, <S as StateMachine>::Reply)>>;
 
-/// The history of one of the machines.
+/// The way in which one of the machines gets its state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
     Original,
-    Twin,
+    Second,
     Encoded,
     Unqueried,
     RestoredNew,
@@ -52,7 +52,7 @@ impl Kind {
     /// The kinds that every run has.
     const USUAL: [Self; 6] = [
         Self::Original,
-        Self::Twin,
+        Self::Second,
         Self::Encoded,
         Self::Unqueried,
         Self::RestoredNew,
@@ -62,7 +62,7 @@ impl Kind {
     const fn name(self) -> &'static str {
         match self {
             Self::Original => "the original",
-            Self::Twin | Self::Encoded => "a second machine",
+            Self::Second | Self::Encoded => "a second machine",
             Self::Unqueried => "a machine that has answered no queries",
             Self::RestoredNew => "a new machine that restored an image",
             Self::RestoredUsed => "a used machine that restored an image",
@@ -102,7 +102,7 @@ pub(crate) struct MachineCheck<S: Machine> {
     pub(super) deadline: Option<Span>,
     pub(super) deadline_setters: VecDeque<Index>,
     pub(super) agreements: Vec<(EntryId, u32)>,
-    pub(super) members: MemberHistory,
+    pub(super) members: ConfigurationLog,
     /// The number of changes, apart from those of the members.
     pub(crate) changes: u64,
     pub(crate) commands: u64,
@@ -140,7 +140,7 @@ impl<S: Machine> MachineCheck<S> {
             deadline: None,
             deadline_setters: VecDeque::new(),
             agreements: Vec::new(),
-            members: MemberHistory::default(),
+            members: ConfigurationLog::default(),
             commands: 0,
             changes: 0,
             has_encoded: false,
@@ -550,7 +550,7 @@ impl<S: Machine> MachineCheck<S> {
                 return (Invariant::EqualLogsEqualStates, text);
             }
             Kind::Original
-            | Kind::Twin
+            | Kind::Second
             | Kind::Encoded
             | Kind::Unqueried
             | Kind::RestoredNew

@@ -53,7 +53,7 @@ use crate::workload::machine::{Execution, Machine, OpId, Witnessed, place};
 pub(crate) struct Judge<S: Machine> {
     ghosts: Vec<Ghost>,
     /// Durable logs of stores that were emptied. Their acknowledgements still count.
-    graves: BTreeMap<Member, Chain>,
+    lost_logs: BTreeMap<Member, Chain>,
     /// Known entries at each index above `known_base`: one per term, with its payload.
     known: VecDeque<Vec<(Link, Payload)>>,
     known_base: Index,
@@ -89,6 +89,9 @@ pub(crate) struct Judge<S: Machine> {
     /// replays its log after a restart. Without new nodes, more can be forgotten.
     pub(crate) fills_newcomers: bool,
 }
+
+/// The record of a store that no node runs on.
+pub(crate) struct KeptStore(Ghost);
 
 /// Limits on a node's memory and queues (P5), derived from its options.
 #[derive(Clone, Copy, Debug)]
@@ -136,7 +139,7 @@ impl<S: Machine> Judge<S> {
         let is_canonical = machines.original().canonical_image().is_some();
         Self {
             ghosts: members.iter().copied().map(Ghost::new).collect(),
-            graves: BTreeMap::new(),
+            lost_logs: BTreeMap::new(),
             known: VecDeque::new(),
             sessions: GhostSessions::default(),
             known_base: Index(0),
@@ -193,7 +196,20 @@ impl<S: Machine> Judge<S> {
     /// Replaces a node's store with an empty one of a new member.
     pub(crate) fn replaced(&mut self, member: Member) {
         let before = core::mem::replace(self.ghost_mut(member.node), Ghost::new(member));
-        self.graves.insert(before.member, before.durable);
+        self.lost_logs.insert(before.member, before.durable);
+    }
+
+    /// Returns the record of a node's store, for its return with [`Judge::remounted`].
+    pub(crate) fn store_of(&self, node: NodeId) -> KeptStore {
+        KeptStore(self.ghost(node).clone())
+    }
+
+    /// Replaces a node's store with an earlier one, whose volume was missing.
+    pub(crate) fn remounted(&mut self, KeptStore(ghost): KeptStore) {
+        let member = ghost.member;
+        self.replaced(member);
+        self.lost_logs.remove(&member);
+        *self.ghost_mut(member.node) = ghost;
     }
 
     /// Whether a node can become a cluster of its own without losing acknowledged entries, and no violation is
@@ -572,7 +588,7 @@ impl<S: Machine> Judge<S> {
         for ghost in &mut self.ghosts {
             ghost.forget_below(floor);
         }
-        for chain in self.graves.values_mut() {
+        for chain in self.lost_logs.values_mut() {
             chain.forget_below(floor);
         }
         self.requests.forget_below(floor);

@@ -14,9 +14,9 @@ use raft_core::{Bytes, EntryId, Index};
 use super::failure_points::{Failure, FailurePoints, Point};
 use super::invariant::PART;
 use super::state::Change;
-use crate::base::disk::MemoryDisk;
-use crate::base::draw::Draw;
-use crate::base::hash::{mix, mix_bytes};
+use crate::disk::MemoryDisk;
+use crate::draw::Draw;
+use crate::hash::{mix, mix_bytes};
 use crate::workload::coverage::Coverage;
 
 /// The changes that are applied again after a start. A store that is further behind gets an image,

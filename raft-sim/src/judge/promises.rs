@@ -19,7 +19,9 @@ impl<S: Machine> Judge<S> {
             self.check_campaign(node);
         }
         match &envelope.body {
-            Body::VoteReply { granted: true } => self.vote(node, session.term, envelope.to.node),
+            Body::VoteReply { granted: true, .. } => {
+                self.vote(node, session.term, envelope.to.node)
+            }
             Body::RequestVote { .. } => {
                 // A node that its own log has removed campaigns without voting for itself.
                 let shown = self.ghost(node).shown.as_ref();
@@ -40,7 +42,7 @@ impl<S: Machine> Judge<S> {
             Body::ForwardProposals { .. } => self.forward(node, session),
             Body::RequestPreVote { .. }
             | Body::PreVoteReply { .. }
-            | Body::VoteReply { granted: false }
+            | Body::VoteReply { granted: false, .. }
             | Body::AppendReply(AppendOutcome::Conflict { .. })
             | Body::StaleTerm
             | Body::ForwardProposalsReply { .. }
@@ -63,6 +65,12 @@ impl<S: Machine> Judge<S> {
             | Body::StateHash { .. }
             | Body::StateWrong { .. }
             | Body::ClientAddress { .. }
+            | Body::DiskReport { .. }
+            | Body::SnapshotProgress { .. }
+            | Body::AskInitialState { .. }
+            | Body::InitialState { .. }
+            | Body::ProposalsReceipt
+            | Body::ControlUnderWay
             | Body::Fitness { .. } => {}
         }
     }

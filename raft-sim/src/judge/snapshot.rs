@@ -7,7 +7,7 @@ use super::chain::Chain;
 use super::ghost::Configured;
 use super::invariant::Invariant;
 use super::{Judge, keep_latest};
-use crate::base::hash::mix_bytes;
+use crate::hash::mix_bytes;
 use crate::workload::machine::{Machine, Watched, WatchedImage, image_bytes};
 
 /// The image of a simulated state machine.

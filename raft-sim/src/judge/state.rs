@@ -10,7 +10,7 @@ use raft_core::{Bytes, Configuration, EntryId, Index, Span};
 
 use super::own_store::settle;
 use super::snapshot::ImageHasher;
-use crate::base::panics::naming;
+use crate::panics::naming;
 use crate::workload::Hooks;
 use crate::workload::machine::{Machine, Tagged, Watched, image_bytes, read_image};
 
@@ -29,9 +29,9 @@ pub(super) enum Change {
 
 /// Configurations with the entries that made them, oldest first.
 #[derive(Default)]
-pub(super) struct MemberHistory(VecDeque<(EntryId, Arc<Configuration>)>);
+pub(super) struct ConfigurationLog(VecDeque<(EntryId, Arc<Configuration>)>);
 
-impl MemberHistory {
+impl ConfigurationLog {
     pub(super) fn push(&mut self, id: EntryId, configuration: &Arc<Configuration>) {
         self.0.push_back((id, configuration.clone()));
     }
@@ -64,7 +64,7 @@ pub(super) struct GhostState<S: Machine> {
     /// Agreements on versions of the commands: the latest one that may still be needed, and all after it.
     agreements: VecDeque<(EntryId, u32)>,
     /// The members that a state machine is told, in the same way. They include the first voters.
-    members: MemberHistory,
+    members: ConfigurationLog,
     /// Whether the content of a committed entry is unknown, so that no state can be computed.
     has_gap: bool,
 }
@@ -80,7 +80,7 @@ impl<S: Machine> GhostState<S> {
             states: BTreeMap::new(),
             configurations: VecDeque::new(),
             agreements: VecDeque::new(),
-            members: MemberHistory(VecDeque::new()),
+            members: ConfigurationLog(VecDeque::new()),
             has_gap: false,
         }
     }

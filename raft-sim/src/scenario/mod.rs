@@ -26,7 +26,7 @@
 //! | `hold 1>2 NAME WORD …`, `release` | holds such messages back, or all messages of the link if no words follow; delivers all held messages and holds no more |
 //! | `deliver 1>2 NAME WORD …`, `drop 1>2 NAME WORD …` | delivers or loses the oldest such message that is held; `all` stands for every message that is held at this moment |
 //! | `order N add 4` | sends an operator's command to a node, to change the membership or the leader: see [`crate::AdminCommand`] |
-//! | `fail-sync N`, `room N 100`, `turn-off N 3`, … | any step of a [`crate::Schedule`] that concerns a node, except messages and requests: see [`crate::Step`] |
+//! | `fail-sync N`, `room N 100`, `turn-off N 3`, … | any step of a [`crate::Schedule`] that concerns a node, except messages and requests: see `Step` in `src/events/step.rs` |
 //! | `show logs`, `show members` | includes the terms of whole logs, or the members, in all following states |
 //!
 //! After each command, the cluster processes everything that follows from it without time passing. `----` ends a group of
@@ -137,7 +137,7 @@ fn walk(text: &str) -> Result<Vec<(usize, String, String)>, ScenarioError> {
 
 /// Executes the command of a line. The first one creates the stage.
 fn carry_out(stage: &mut Option<Stage>, line: usize, command: &str) -> Result<(), ScenarioError> {
-    let carried_out = crate::base::panics::caught(|| match stage {
+    let carried_out = crate::panics::caught(|| match stage {
         None => Stage::new(command).map(|new| *stage = Some(new)),
         Some(stage) => stage.command(command),
     });

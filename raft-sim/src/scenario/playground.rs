@@ -106,7 +106,6 @@ impl Playground {
     }
 
     /// Returns the state of every node, and the replies since the previous command.
-    #[must_use]
     pub fn states(&self) -> &str {
         &self.states
     }
@@ -117,33 +116,28 @@ impl Playground {
     }
 
     /// Returns the events that followed from the last command.
-    #[must_use]
     pub fn events(&self) -> &[TraceEvent] {
         self.trace().map_or(&[], |trace| &trace.events[self.told..])
     }
 
     /// Returns all events; `None` before there is a cluster. Each command and each message takes a millisecond
     /// of the trace's time, and `wait` takes none.
-    #[must_use]
     pub fn trace(&self) -> Option<&Trace> {
-        self.stage.as_ref()?.world.trace.as_ref()
+        self.stage.as_ref()?.world.group.trace.as_ref()
     }
 
     /// Returns the number of nodes.
-    #[must_use]
     pub fn nodes(&self) -> u64 {
         let stage = self.stage.as_ref();
         stage.map_or(0, |stage| stage.world.nodes().count() as u64)
     }
 
     /// Returns the violated invariant, if any.
-    #[must_use]
     pub const fn violation(&self) -> Option<&Violation> {
         self.violation.as_ref()
     }
 
     /// Returns all lines as a scenario that ends with the current states.
-    #[must_use]
     pub fn scenario(&self) -> String {
         let mut text = String::new();
         let ends = self.lines.last().is_some_and(|line| line == "----");
@@ -165,7 +159,7 @@ impl Playground {
             }
         }
         if let Some(stage) = &mut self.stage {
-            stage.world.trace.get_or_insert_default();
+            stage.world.group.trace.get_or_insert_default();
             self.states = stage.states();
         }
         self.lines.push(line.to_string());

@@ -389,19 +389,19 @@ impl Stage {
     }
 
     fn collect(&mut self) {
-        let sent = self.world.effects.sent.drain(..);
+        let sent = self.world.group.effects.sent.drain(..);
         self.traffic.send(self.told, sent);
-        for (op, result) in self.world.effects.replies.drain(..) {
+        for (op, result) in self.world.group.effects.replies.drain(..) {
             self.answers.push(match result {
                 Ok(Some(value)) => format!("request {op}: {value}"),
                 Ok(None) => format!("request {op}: nothing"),
                 Err(error) => format!("request {op}: {error}"),
             });
         }
-        for (_, order, result) in self.world.effects.ordered.drain(..) {
+        for (_, order, result) in self.world.group.effects.ordered.drain(..) {
             self.answers.push(order.told(&result));
         }
-        self.world.effects.clear_answers();
+        self.world.group.effects.clear_answers();
     }
 
     /// Formats the states of all nodes, and the replies and alerts since the last call.
@@ -421,7 +421,7 @@ impl Stage {
                 status.last.index
             );
             if self.shows_logs {
-                let terms = self.world.judge.terms(node);
+                let terms = self.world.group.judge.terms(node);
                 let terms: Vec<String> = terms.iter().map(Term::to_string).collect();
                 let _ = write!(out, " log={}", terms.join(","));
             }
@@ -433,7 +433,7 @@ impl Stage {
         for answer in self.answers.drain(..) {
             let _ = writeln!(out, "{answer}");
         }
-        for (node, alert) in self.world.alerts.drain(..) {
+        for (node, alert) in self.world.group.alerts.drain(..) {
             let _ = writeln!(out, "{node} alerts: {alert}");
         }
         out

@@ -10,9 +10,9 @@ use super::plan::fault::FaultKind;
 use super::plan::profile::Profile;
 use super::plan::{MILLI, Plan};
 use super::run::Run;
-use crate::base::hash::mix;
 use crate::events::order::AdminCommand;
 use crate::events::trace::Happening;
+use crate::hash::mix;
 use crate::workload::Request;
 use crate::workload::machine::{Machine, Tagged};
 
@@ -68,8 +68,7 @@ impl<S: Machine + 'static> Run<S> {
             if agreement.take_if(|at| *at <= asked.at).is_some() {
                 self.agree_directly(self.own_version());
             }
-            self.cluster.world.judge.machines.coverage.is_unguided =
-                FUZZED_REQUESTS.contains(&asked.op);
+            self.judge_mut().machines.coverage.is_unguided = FUZZED_REQUESTS.contains(&asked.op);
             self.ask_directly(asked.at, asked.op);
         }
         if agreement.is_some() {
@@ -80,12 +79,12 @@ impl<S: Machine + 'static> Run<S> {
     }
 
     pub(super) fn deadline(&self) -> Option<Span> {
-        self.cluster.world.judge.machines.next_deadline()
+        self.judge().machines.next_deadline()
     }
 
     pub(super) fn agree_directly(&mut self, version: u32) {
         if !self.is_over() {
-            self.cluster.world.judge.pretend_agreement(version);
+            self.judge_mut().pretend_agreement(version);
             self.cluster.world.note_applied();
         }
     }
@@ -107,7 +106,7 @@ impl<S: Machine + 'static> Run<S> {
                 return;
             };
             before = Some(due);
-            let judge = &mut self.cluster.world.judge;
+            let judge = &mut self.cluster.world.group.judge;
             let told = judge.machines.clock.max(self.asked_at);
             let gap = due.0.saturating_sub(told.0);
             // A single long gap is the wait for a deadline, after which a short period may begin.
@@ -152,8 +151,8 @@ impl<S: Machine + 'static> Run<S> {
         let reply = match request {
             Request::Query(query) => {
                 world.note(|| Happening::query(node, op, &query));
-                world.requester.queried(op, &query);
-                let answer = world.judge.pretend_read(op, &query, self.clock);
+                world.group.requester.queried(op, &query);
+                let answer = world.group.judge.pretend_read(op, &query, self.clock);
                 if let Some(answer) = &answer {
                     world.note(|| Happening::answer(node, op, &Ok(answer.clone())));
                 }
@@ -162,8 +161,9 @@ impl<S: Machine + 'static> Run<S> {
             Request::Command(command) => {
                 world.note(|| Happening::ask(node, op, format!("{command:?}")));
                 let tagged = Tagged::new(op, command);
-                world.requester.proposed(op, &tagged.encoded);
+                world.group.requester.proposed(op, &tagged.encoded);
                 world
+                    .group
                     .judge
                     .check_acceptable(&tagged.command, &tagged.encoded);
                 // A drawn limit must not keep large commands from the machine for a whole run.
@@ -172,12 +172,12 @@ impl<S: Machine + 'static> Run<S> {
                 if is_too_large {
                     None
                 } else {
-                    world.judge.pretend(node, tagged)
+                    world.group.judge.pretend(node, tagged)
                 }
             }
         };
         if let Some(reply) = reply {
-            world.requester.answered(op, &reply);
+            world.group.requester.answered(op, &reply);
         }
         world.note_applied();
     }

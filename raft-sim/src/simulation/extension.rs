@@ -8,7 +8,7 @@ use raft_core::Span;
 use super::direct::PAUSE_MAX;
 use super::plan::{MILLI, TURN};
 use super::run::Run;
-use crate::base::hash::{mix, mix_bytes};
+use crate::hash::{mix, mix_bytes};
 use crate::workload::machine::Machine;
 
 /// The number of commands and further requests that the machines get in the run of a seed.
@@ -108,7 +108,7 @@ impl<S: Machine + 'static> Run<S> {
         let commands = if self.defers_agreement() {
             0
         } else {
-            self.cluster.world.judge.machines.commands
+            self.judge().machines.commands
         };
         let missing = (extension.requests.saturating_sub(commands)).max(extension.added_min);
         if missing == 0 && !self.store_wants_more(extension) {
@@ -134,10 +134,10 @@ impl<S: Machine + 'static> Run<S> {
     fn stop_nodes(&mut self) {
         self.note("the cluster stops, and further requests go straight to the state machine");
         for node in self.cluster.nodes() {
-            self.cluster.world.judge.ended(node);
+            self.judge_mut().ended(node);
         }
-        self.clock = self.cluster.world.judge.machines.clock;
-        self.cluster.world.judge.machines.coverage.is_unguided = true;
+        self.clock = self.judge().machines.clock;
+        self.judge_mut().machines.coverage.is_unguided = true;
     }
 
     fn fill_store(&mut self, extension: Extension) {
@@ -151,7 +151,7 @@ impl<S: Machine + 'static> Run<S> {
     }
 
     fn store_wants_more(&self, extension: Extension) -> bool {
-        let machines = &self.cluster.world.judge.machines;
+        let machines = &self.judge().machines;
         let is_within =
             |changes: u64, bytes| machines.changes < changes && machines.work_bytes() < bytes;
         machines.changes_wanted().is_some_and(|wanted| {

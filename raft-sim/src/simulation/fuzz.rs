@@ -15,7 +15,7 @@ use super::extension::Extension;
 use super::plan::fault::{Fault, FaultKind, TOLERATED};
 use super::plan::{Asked, MILLI, Plan, SMALL_SEGMENT_BYTES, TURN, Target};
 use super::settings::Settings;
-use crate::base::draw::Draw;
+use crate::draw::Draw;
 use crate::events::order::AdminCommand;
 use crate::workload::Workload;
 use crate::world::Network;

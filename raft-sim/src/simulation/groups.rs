@@ -3,7 +3,6 @@
 //! Invariant: the group of a fault follows from its time, and that of a request from its number, so shrinking keeps both.
 
 use std::collections::BTreeSet;
-use std::mem::replace;
 
 use raft_core::groups::GroupsOptions;
 use raft_core::wal::SharedWalOptions;
@@ -13,20 +12,23 @@ use super::agenda::Act;
 use super::plan::fault::{Fault, FaultKind};
 use super::plan::{GROUPS, HOSTS, MILLI, MOVES, Plan, SECOND, Scope, Target};
 use super::run::{OPERATOR_DELAY, Run};
-use crate::base::draw::Draw;
-use crate::base::hash::mix;
+use crate::draw::Draw;
 use crate::events::order::AdminCommand;
+use crate::hash::mix;
+use crate::judge::Judge;
 use crate::workload::machine::Machine;
-use crate::world::{Deletion, Hosting};
+use crate::world::{Deletion, Hosting, place_of};
 
 /// The number of consecutive requests that go to one group, so that the others are idle meanwhile.
 const BURST: u64 = 16;
 
-/// The damaged stores of a group that is not selected. Those of the selected group are fields of [`Run`].
+/// The damaged stores of one group.
 #[derive(Default)]
 pub(super) struct DamagedStores {
-    harmed: BTreeSet<NodeId>,
-    lost: BTreeSet<NodeId>,
+    /// Stores whose files were damaged while their nodes were stopped.
+    pub(super) harmed: BTreeSet<NodeId>,
+    /// Lost stores, which do not take part any more.
+    pub(super) lost: BTreeSet<NodeId>,
 }
 
 /// Draws a number of groups within a range. It is the smaller of two draws, so small numbers are more frequent.
@@ -119,6 +121,7 @@ impl Plan {
         options.requests_max = draw.pick(&[10, options.requests_max]);
 
         let log = shares_log.then(|| self.draw_shared_log(&mut draw, groups));
+        options.shared_event_bytes = draw.pick(&[0, 4 << 10, 32 << 10]);
         Hosting {
             groups,
             options,
@@ -167,9 +170,9 @@ impl Plan {
 impl<S: Machine + 'static> Run<S> {
     /// Does some work with a group selected.
     pub(super) fn in_group<T>(&mut self, group: GroupId, work: impl FnOnce(&mut Self) -> T) -> T {
-        let before = self.select(group);
+        let before = self.cluster.select(group);
         let result = work(self);
-        self.select(before);
+        self.cluster.select(before);
         result
     }
 
@@ -180,18 +183,30 @@ impl<S: Machine + 'static> Run<S> {
         }
     }
 
-    /// Selects a group in the cluster, and swaps in its damaged stores. Returns the group that was selected.
-    fn select(&mut self, group: GroupId) -> GroupId {
-        let before = self.cluster.select(group);
-        if before != group {
-            let DamagedStores { harmed, lost } = self.damaged.remove(&group).unwrap_or_default();
-            let former = DamagedStores {
-                harmed: replace(&mut self.harmed, harmed),
-                lost: replace(&mut self.lost, lost),
-            };
-            self.damaged.insert(before, former);
-        }
-        before
+    /// Returns the checker of the selected group.
+    pub(super) fn judge(&self) -> &Judge<S> {
+        &self.cluster.world.group.judge
+    }
+
+    pub(super) fn judge_mut(&mut self) -> &mut Judge<S> {
+        &mut self.cluster.world.group.judge
+    }
+
+    /// Returns the damaged stores of the selected group.
+    pub(super) fn damaged(&self) -> &DamagedStores {
+        &self.damaged[place_of(self.cluster.world.group.id)]
+    }
+
+    pub(super) fn damaged_mut(&mut self) -> &mut DamagedStores {
+        &mut self.damaged[place_of(self.cluster.world.group.id)]
+    }
+
+    pub(super) fn is_harmed(&self, node: NodeId) -> bool {
+        self.damaged().harmed.contains(&node)
+    }
+
+    pub(super) fn is_lost(&self, node: NodeId) -> bool {
+        self.damaged().lost.contains(&node)
     }
 
     /// Returns the group that an action concerns. Only group 0 has clients with sessions.
@@ -215,7 +230,7 @@ impl<S: Machine + 'static> Run<S> {
         self.in_each_group(|run| {
             if run.cluster.world.has_store(node) {
                 run.start_store(node);
-            } else if run.harmed.contains(&node) {
+            } else if run.is_harmed(node) {
                 // The damage has left no file, so the store counts as deleted.
                 run.discard(node);
             }
@@ -250,8 +265,8 @@ impl<S: Machine + 'static> Run<S> {
 
     /// Asks a host to create the selected group, and repeats that until the group has committed an entry.
     pub(super) fn create(&mut self) {
-        let group = self.cluster.world.group;
-        if self.cluster.world.judge.commit_index() > Index(0) {
+        let group = self.cluster.world.group.id;
+        if self.judge().commit_index() > Index(0) {
             return;
         }
 
@@ -266,7 +281,7 @@ impl<S: Machine + 'static> Run<S> {
     /// Deletes all stores of the selected group, and then creates it again. While a store remains, this is repeated after
     /// each election timeout.
     pub(super) fn recreate(&mut self) {
-        let group = self.cluster.world.group;
+        let group = self.cluster.world.group.id;
         let nodes = self.cluster.nodes();
         self.agenda
             .retain(|(_, act)| *act != Act::Create(group) && *act != Act::Recreate(group));
@@ -284,8 +299,7 @@ impl<S: Machine + 'static> Run<S> {
 
         self.hit("recreated");
         self.cluster.forget_group();
-        self.harmed.clear();
-        self.lost.clear();
+        *self.damaged_mut() = DamagedStores::default();
         self.create();
     }
 
@@ -295,7 +309,7 @@ impl<S: Machine + 'static> Run<S> {
         if !self.is_awake(node) {
             return false;
         }
-        let is_useless = self.harmed.contains(&node) || self.lost.contains(&node);
+        let is_useless = self.is_harmed(node) || self.is_lost(node);
         let asked = if is_useless {
             Deletion::Forced
         } else {
@@ -315,7 +329,7 @@ impl<S: Machine + 'static> Run<S> {
     /// Removes the files of a node's store, and forgets its damage.
     fn discard(&mut self, node: NodeId) {
         self.cluster.world.discard_store(node);
-        self.harmed.remove(&node);
-        self.lost.remove(&node);
+        self.damaged_mut().harmed.remove(&node);
+        self.damaged_mut().lost.remove(&node);
     }
 }

@@ -4,6 +4,8 @@ mod agenda;
 mod aim;
 mod direct;
 mod extension;
+#[cfg(feature = "cli")]
+pub mod formation;
 mod fuzz;
 mod groups;
 mod heal;
@@ -26,8 +28,8 @@ pub(crate) use self::plan::fault::TOLERATED;
 pub use self::plan::fault::{Fault, FaultKind};
 pub use self::plan::profile::Profile;
 pub(crate) use self::plan::user_options::assert_usable;
-pub use self::plan::{Asked, Plan, Scope, Target};
-pub(crate) use self::plan::{MILLI, READY, SMALL_SEGMENT_BYTES, TURN};
+pub use self::plan::{Asked, Plan, Target};
+pub(crate) use self::plan::{MILLI, READY, SMALL_SEGMENT_BYTES, Scope, TURN};
 pub use self::report::{Report, Verdict};
 pub(crate) use self::run::{Course, GROUP, Keep, OPERATOR, Run, SHARED_LOG, WITHOUT_NODES};
 pub(crate) use self::runner::{REPETITIONS, Runner};
@@ -167,12 +169,6 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
     pub const fn without_nodes(mut self) -> Self {
         self.settings.has_nodes = false;
         self
-    }
-
-    /// Returns the settings that all runs share.
-    #[must_use]
-    pub const fn scope(&self) -> &Scope {
-        &self.settings.scope
     }
 
     /// Returns the plan of a seed.

@@ -2,7 +2,7 @@
 //!
 //! Invariant: a run depends only on its plan.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::mem::replace;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -11,8 +11,8 @@ use raft_core::replica::Command as _;
 use raft_core::wal::{DiskError, RecoveryError};
 use raft_core::{Alert, Bytes, GroupId, HaltReason, Member, NodeId, Span, Time};
 
-use crate::base::disk::MemoryDisk;
-use crate::base::draw::Draw;
+use crate::disk::MemoryDisk;
+use crate::draw::Draw;
 use crate::events::recorder::Recorder;
 use crate::events::trace::{Happening, Trace};
 use crate::judge::{Invariant, Judge};
@@ -21,7 +21,7 @@ use crate::workload::answers::RequestOf;
 use crate::workload::coverage::{Coverage, Fact};
 use crate::workload::machine::Machine;
 use crate::workload::requests::RequestSource;
-use crate::world::{Cluster, Setup, World};
+use crate::world::{Cluster, Group, Setup};
 
 use super::agenda::{Act, Agenda};
 use super::aim::Aim;
@@ -95,12 +95,8 @@ pub(crate) struct Run<S: Machine + 'static> {
     pub(super) has_undone_solo: bool,
     /// Images of all disks at one moment of the run.
     pub(super) earlier_images: VecMap<Member, MemoryDisk>,
-    /// Stores whose files were damaged while their nodes were stopped.
-    pub(super) harmed: BTreeSet<NodeId>,
-    /// Lost stores, which do not take part any more.
-    pub(super) lost: BTreeSet<NodeId>,
-    /// Both sets for the groups that are not selected.
-    pub(super) damaged: BTreeMap<GroupId, DamagedStores>,
+    /// The damaged stores of each group.
+    pub(super) damaged: Vec<DamagedStores>,
     hits: BTreeMap<&'static str, u64>,
     halts: u64,
     dooms: u64,
@@ -129,18 +125,19 @@ pub(crate) struct Run<S: Machine + 'static> {
 impl<S: Machine + 'static> Run<S> {
     pub(crate) fn new(source: RequestSource, setup: Setup<S>, plan: Plan, keep: Keep) -> Self {
         let mut cluster = Cluster::stopped(setup, plan.network);
+        let damaged = Vec::from_iter(cluster.groups().map(|_| DamagedStores::default()));
         cluster.keeps_replies = false;
         cluster.listens = plan.clients > 0;
         let is_hosted = cluster.world.is_hosted();
         if !plan.has_orders() && !is_hosted {
-            cluster.world.judge.fills_newcomers = false;
+            cluster.world.group.judge.fills_newcomers = false;
         }
         if keep.trace {
             cluster.start_trace();
         }
         for group in cluster.groups() {
             cluster.in_group(group, |cluster| {
-                cluster.world.recordings.bytes_max = keep.recording_bytes
+                cluster.world.group.recordings.bytes_max = keep.recording_bytes
             });
         }
         if keep.schedule && !is_hosted {
@@ -154,9 +151,7 @@ impl<S: Machine + 'static> Run<S> {
             images: IdMap::new(),
             has_undone_solo: false,
             earlier_images: VecMap::new(),
-            harmed: BTreeSet::new(),
-            lost: BTreeSet::new(),
-            damaged: BTreeMap::new(),
+            damaged,
             hits: BTreeMap::new(),
             halts: 0,
             dooms: 0,
@@ -206,14 +201,9 @@ impl<S: Machine + 'static> Run<S> {
         for node in self.cluster.nodes() {
             self.start(node);
         }
-        for (place, fault) in self.plan.faults.iter().enumerate() {
-            self.agenda.insert(fault.at, Act::Begin(place));
-        }
-        for (place, asked) in self.plan.requests.iter().enumerate() {
-            self.agenda.insert(asked.at, Act::Ask(place));
-        }
+        self.schedule_plan();
         if self.plan.profile == Profile::Outside {
-            self.in_each_group(|run| run.cluster.world.judge.forget_nothing());
+            self.in_each_group(|run| run.judge_mut().forget_nothing());
             let mut draw = Draw::new(self.plan.seed, IMAGES);
             let at = draw.below(2) * draw.below(self.plan.time.0 + 1);
             self.agenda
@@ -226,6 +216,17 @@ impl<S: Machine + 'static> Run<S> {
             });
         }
         self.in_each_group(Self::agree_early);
+    }
+
+    /// Schedules the faults and requests. Those whose time has passed come at once.
+    pub(super) fn schedule_plan(&mut self) {
+        let now = self.cluster.now();
+        for (place, fault) in self.plan.faults.iter().enumerate() {
+            self.agenda.insert(fault.at.max(now), Act::Begin(place));
+        }
+        for (place, asked) in self.plan.requests.iter().enumerate() {
+            self.agenda.insert(asked.at.max(now), Act::Ask(place));
+        }
     }
 
     fn all(&mut self) {
@@ -244,18 +245,13 @@ impl<S: Machine + 'static> Run<S> {
         if self.is_over() || self.plan.profile == Profile::Reference {
             return;
         }
-        self.cluster.worlds().for_each(World::defer_deadlines);
+        self.cluster.world.groups().for_each(Group::defer_deadlines);
         // After a fault that breaks the protocol's assumptions, progress is not guaranteed.
         let is_hosted = self.cluster.world.is_hosted();
         if self.plan.profile != Profile::Outside {
             let mut heals = true;
             self.in_each_group(|run| heals &= !run.transfers_take_too_long());
-            self.cluster
-                .world
-                .judge
-                .machines
-                .coverage
-                .note(Fact::Healed, heals);
+            self.judge_mut().machines.coverage.note(Fact::Healed, heals);
             if heals && is_hosted {
                 self.heal_groups();
             } else if heals {
@@ -336,10 +332,10 @@ impl<S: Machine + 'static> Run<S> {
     /// Checks that no replica reports different states.
     fn check_differences(&mut self) {
         let world = &mut self.cluster.world;
-        if world.judge.lenient || world.judge.damaged.is_some() {
+        if world.group.judge.lenient || world.group.judge.damaged.is_some() {
             return;
         }
-        let mut alerts = world.alerts.iter();
+        let mut alerts = world.group.alerts.iter();
         if let Some((node, alert)) =
             alerts.find(|(_, alert)| matches!(alert, Alert::StatesDiffer { .. }))
         {
@@ -369,12 +365,17 @@ impl<S: Machine + 'static> Run<S> {
             let Some(reason) = self.cluster.halted(node) else {
                 continue;
             };
-            let excused = self.cluster.world.judge.lenient;
+            let excused = self.judge().lenient;
             let failed = self.cluster.log_disk(node).has_failed_sync();
-            let harmed = self.harmed.contains(&node) || excused;
+            let harmed = self.is_harmed(node) || excused;
             match reason {
                 HaltReason::StorageFailed if failed || excused => {
                     self.after(OPERATOR_DELAY, Act::Restart(node));
+                }
+                // The fault that turned the disk off also cuts the power and restarts the node.
+                // The disk is on again then, so this halt must not be judged a second time.
+                HaltReason::StorageFailed if self.cluster.log_disk(node).is_off() => {
+                    self.cluster.world.server_mut(node).halted = None;
                 }
                 HaltReason::LogDamaged { .. } if harmed => self.lose(node, "its log is damaged"),
                 HaltReason::SnapshotDamaged { .. } if harmed => {
@@ -434,7 +435,7 @@ impl<S: Machine + 'static> Run<S> {
             Act::Create(_) => self.create(),
             Act::Recreate(_) => self.recreate(),
             Act::CopyDisks => {
-                let servers = self.cluster.world.servers().iter();
+                let servers = self.cluster.world.servers();
                 self.earlier_images = servers
                     .map(|server| (server.member, server.disk.image()))
                     .collect();
@@ -460,7 +461,7 @@ impl<S: Machine + 'static> Run<S> {
         }
         match self.request(op) {
             Request::Command(command) => {
-                let judge = &mut self.cluster.world.judge;
+                let judge = &mut self.cluster.world.group.judge;
                 judge.check_acceptable(&command, &command.encode());
                 self.propose(node, op, command);
             }
@@ -470,7 +471,8 @@ impl<S: Machine + 'static> Run<S> {
 
     /// Returns the request for a number, given the replies so far.
     pub(super) fn request(&self, op: u64) -> RequestOf<S> {
-        self.source.request(op, &*self.cluster.world.requester)
+        self.source
+            .request(op, &*self.cluster.world.group.requester)
     }
 
     pub(super) fn hit(&mut self, name: &'static str) {
@@ -488,7 +490,7 @@ impl<S: Machine + 'static> Run<S> {
 
     pub(super) fn start_store(&mut self, node: NodeId) {
         // The stores of a shared log start only with their host.
-        if self.cluster.is_running(node) || self.lost.contains(&node) || self.has_shared_log() {
+        if self.cluster.is_running(node) || self.is_lost(node) || self.has_shared_log() {
             return;
         }
         let started = self.cluster.start(node);
@@ -508,12 +510,13 @@ impl<S: Machine + 'static> Run<S> {
             // The start is tried again when everything heals.
             Err(RecoveryError::Disk(error))
                 if matches!(error, DiskError::Full { .. })
-                    || self.cluster.log_disk(node).has_failed_sync() =>
+                    || self.cluster.log_disk(node).has_failed_sync()
+                    || self.cluster.log_disk(node).is_off() =>
             {
                 let why = format!("does not start: {error}");
                 self.cluster.world.note(|| Happening::Down { node, why });
             }
-            Err(error) if self.harmed.contains(&node) || self.cluster.world.judge.lenient => {
+            Err(error) if self.is_harmed(node) || self.judge().lenient => {
                 self.lose(node, &error.to_string());
             }
             Err(error) => {
@@ -533,7 +536,7 @@ impl<S: Machine + 'static> Run<S> {
     pub(super) fn report(&mut self, invariant: Invariant, text: &str) {
         let state = format!("{text}; {:?}", self.cluster);
         let state = state.trim_end().replace('\n', ";");
-        self.cluster.world.judge.report(None, invariant, state);
+        self.judge_mut().report(None, invariant, state);
     }
 
     /// Reports a violation unless a condition holds, or the run has ended before.
@@ -597,13 +600,14 @@ impl<S: Machine + 'static> Run<S> {
         let counts = cluster.world.counts;
         hits.extend(counted);
         // The trace and the recordings are those of the group that has broken an invariant.
-        cluster.select(cluster.broken.unwrap_or(cluster.world.group));
+        cluster.select(cluster.broken.unwrap_or(cluster.world.group.id));
         let mut violation = cluster.violation().cloned();
-        let group = cluster.world.is_hosted().then_some(cluster.world.group);
+        let group = cluster.world.is_hosted().then_some(cluster.world.group.id);
         if let (Some(violation), Some(group)) = (&mut violation, group.or(self.lone_group)) {
             violation.text = format!("group {group}: {}", violation.text);
         }
-        let sum = |of: fn(&Judge<S>) -> u64| cluster.worlds().map(|world| of(&world.judge)).sum();
+        let sum =
+            |of: fn(&Judge<S>) -> u64| cluster.world.groups().map(|group| of(&group.judge)).sum();
         let committed = sum(|judge| judge.commit_index().0);
         let acknowledged = sum(|judge| judge.requests.acknowledged);
         let report = Report {
@@ -612,7 +616,7 @@ impl<S: Machine + 'static> Run<S> {
             profile: plan.profile,
             verdict: match &violation {
                 Some(_) => Verdict::Violation,
-                None if plan.is_direct() && cluster.world.judge.machines.commands > 0 => {
+                None if plan.is_direct() && cluster.world.group.judge.machines.commands > 0 => {
                     Verdict::Clean
                 }
                 None if committed == 0 || acknowledged == 0 => Verdict::Hollow,
@@ -621,8 +625,9 @@ impl<S: Machine + 'static> Run<S> {
             },
             violation,
             excused: cluster
-                .worlds()
-                .find_map(|world| world.judge.excused.clone()),
+                .world
+                .groups()
+                .find_map(|group| group.judge.excused.clone()),
             events: cluster.events(),
             time: Span(cluster.now().0),
             committed,
@@ -637,13 +642,15 @@ impl<S: Machine + 'static> Run<S> {
             hash: cluster.trace_hash(),
         };
         let recorder = cluster.recorder.take();
-        let requests = recorder.as_ref().map(|_| cluster.world.requester.texts());
+        let requests = recorder
+            .as_ref()
+            .map(|_| cluster.world.group.requester.texts());
         Course {
             report,
             coverage: cluster.coverage(),
             repeated: clients.repeated,
             requests: requests.unwrap_or_default(),
-            trace: cluster.world.trace.take(),
+            trace: cluster.world.group.trace.take(),
             recordings: cluster.world.take_recordings(),
             recorder,
         }

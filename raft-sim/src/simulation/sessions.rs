@@ -11,7 +11,7 @@ use raft_core::{NodeId, RequestId, Span};
 
 use super::agenda::Act;
 use super::run::Run;
-use crate::base::draw::Draw;
+use crate::draw::Draw;
 use crate::events::step::Repeat;
 use crate::workload::Request;
 use crate::workload::machine::{Machine, OpId};
@@ -183,7 +183,7 @@ impl<S: Machine + 'static> Run<S> {
         let world = &self.cluster.world;
         // Among many groups only the first has sessions, and only during the faults: their repetitions are requests.
         let has_sessions =
-            !world.is_hosted() || (world.group.0 == 0 && world.now.0 < self.plan.time.0);
+            !world.is_hosted() || (world.group.id.0 == 0 && world.now.0 < self.plan.time.0);
         let client = self.clients.client_of(op).filter(|_| has_sessions);
         if client.is_some_and(|client| self.clients.begin(op, client, &self.cluster)) {
             self.send(node, op, command);
@@ -227,7 +227,9 @@ impl<S: Machine + 'static> Run<S> {
         let mut draw = self.clients.draw(last);
         let node = NodeId(draw.number() % self.plan.servers() + 1);
         if self.cluster.is_running(node) && !self.cluster.is_paused(node) {
-            if let Some(Request::Command(command)) = self.cluster.world.requester.request(first) {
+            if let Some(Request::Command(command)) =
+                self.cluster.world.group.requester.request(first)
+            {
                 self.send(node, first, command);
             }
         } else {

@@ -122,6 +122,7 @@ impl Settings {
             seed: plan.seed,
             cluster: CLUSTER,
             hosting: groups.map(|groups| plan.hosting(groups, self.shares_log)),
+            forms_cluster: false,
             nodes: plan.nodes,
             spares: plan.spares,
             options: plan.options,

@@ -8,7 +8,7 @@ use raft_core::NodeId;
 use super::agenda::Act;
 use super::plan::fault::FaultKind;
 use super::run::Run;
-use crate::base::disk::SEGMENT_SUFFIX;
+use crate::disk::SEGMENT_SUFFIX;
 use crate::events::order::AdminCommand;
 use crate::events::step::Step;
 use crate::events::trace::Happening;
@@ -39,7 +39,7 @@ impl<S: Machine + 'static> Run<S> {
         };
         let bit = (chance >> 8) % ((last as u64 + 1) * 8);
         self.cluster.perform(&Step::Flip { node, file, bit });
-        self.harmed.insert(node);
+        self.damaged_mut().harmed.insert(node);
         true
     }
 
@@ -75,8 +75,8 @@ impl<S: Machine + 'static> Run<S> {
     /// Empties a store that is damaged or lost, or whose node no cluster counts on.
     pub(super) fn reset(&mut self, node: NodeId) -> bool {
         let member = self.cluster.world.server(node).member;
-        let nobody = self.cluster.world.judge.is_nobody(member);
-        let useless = self.lost.contains(&node) || self.harmed.contains(&node);
+        let nobody = self.judge().is_nobody(member);
+        let useless = self.is_lost(node) || self.is_harmed(node);
         if !(useless || nobody || self.is_stranger(node)) {
             return false;
         }
@@ -91,7 +91,7 @@ impl<S: Machine + 'static> Run<S> {
             self.emptied(node);
         } else if !runs {
             // The disk did not accept the new store either.
-            self.harmed.insert(node);
+            self.damaged_mut().harmed.insert(node);
         }
         runs || emptied
     }
@@ -109,7 +109,7 @@ impl<S: Machine + 'static> Run<S> {
     pub(super) fn solo_stopped(&mut self, node: NodeId, operations: u64, pattern: u64) -> bool {
         let before = self.cluster.world.counts.alone.stopped;
         self.cluster.kill(node);
-        if !self.lost.contains(&node) && !self.harmed.contains(&node) && self.is_settled() {
+        if !self.is_lost(node) && !self.is_harmed(node) && self.is_settled() {
             self.cluster.perform(&Step::TurnOff { node, operations });
             self.cluster.order(node, AdminCommand::Solo);
         }
@@ -119,15 +119,15 @@ impl<S: Machine + 'static> Run<S> {
 
     /// Schedules the restart of a node whose store was emptied.
     pub(super) fn emptied(&mut self, node: NodeId) {
-        self.lost.remove(&node);
-        self.harmed.remove(&node);
+        self.damaged_mut().lost.remove(&node);
+        self.damaged_mut().harmed.remove(&node);
         self.after(self.plan.options.election_timeout, Act::Restart(node));
     }
 
     /// Marks a store as lost, because its contents cannot be trusted.
     pub(super) fn lose(&mut self, node: NodeId, why: &str) {
-        if self.lost.insert(node) {
-            self.cluster.world.judge.lost(node);
+        if self.damaged_mut().lost.insert(node) {
+            self.judge_mut().lost(node);
             self.hit("quarantined");
             let why = format!("quarantined: {why}");
             self.cluster.world.note(|| Happening::Down { node, why });
@@ -140,12 +140,12 @@ impl<S: Machine + 'static> Run<S> {
         let mut faults = self.plan.faults.iter();
         let lies =
             faults.any(|fault| matches!(fault.kind, FaultKind::Lies { .. } | FaultKind::Clone));
-        let has_lost_store = self.has_undone_solo || !self.lost.is_empty();
-        !lies && !has_lost_store && self.cluster.world.judge.excused.is_none()
+        let has_lost_store = self.has_undone_solo || !self.damaged().lost.is_empty();
+        !lies && !has_lost_store && self.judge().excused.is_none()
     }
 
     /// Excuses later violations of this cluster, except panics and reused sessions.
     pub(super) fn excuse(&mut self) {
-        self.cluster.world.judge.lenient = true;
+        self.judge_mut().lenient = true;
     }
 }

@@ -4,7 +4,7 @@
 
 use raft_core::NodeId;
 
-use crate::base::disk::MemoryDisk;
+use crate::disk::MemoryDisk;
 use crate::events::order::AdminCommand;
 use crate::events::step::{Death, Step};
 use crate::events::trace::Happening;
@@ -78,7 +78,7 @@ impl<S: Machine + 'static> Run<S> {
             FaultKind::Wipe => {
                 self.cluster.kill(node);
                 self.cluster.disk(node).become_image(&MemoryDisk::new());
-                self.harmed.insert(node);
+                self.damaged_mut().harmed.insert(node);
             }
             FaultKind::Rollback { age } => {
                 let member = self.cluster.world.server(node).member;
@@ -99,7 +99,7 @@ impl<S: Machine + 'static> Run<S> {
             }
             FaultKind::Order { order } => return self.give(node, *order),
             // The sessions of clients would go on in the successor of group 0.
-            FaultKind::Recreate if self.cluster.world.group.0 == 0 => return false,
+            FaultKind::Recreate if self.cluster.world.group.id.0 == 0 => return false,
             FaultKind::Recreate => self.recreate(),
             FaultKind::Procedure { procedure } => return self.begin_procedure(node, procedure),
         }
@@ -201,7 +201,7 @@ impl<S: Machine + 'static> Run<S> {
         let mut cut_short = self.cluster.start_host(node).is_err();
         if !self.has_shared_log() {
             self.in_each_group(|run| {
-                cut_short |= !run.lost.contains(&node) && run.cluster.start(node).is_err();
+                cut_short |= !run.is_lost(node) && run.cluster.start(node).is_err();
             });
         }
         // The machine is off now, whether or not the recovery completed.

@@ -6,7 +6,6 @@
 //!
 //! Invariant: the simulated operators know no more than real ones, so they also upgrade too late and return too late.
 
-use raft_core::replica::Replica;
 use raft_core::{NodeId, Span, Time};
 
 use super::agenda::Act;
@@ -14,7 +13,7 @@ use super::plan::fault::FaultKind;
 use super::plan::profile::Profile;
 use super::plan::{MILLI, Plan, SECOND, Target, UPGRADE};
 use super::run::{OPERATOR_DELAY, Run};
-use crate::base::draw::Draw;
+use crate::draw::Draw;
 use crate::events::order::AdminCommand;
 use crate::workload::machine::{Machine, Methods, uses};
 
@@ -122,12 +121,7 @@ pub(super) struct Rollout {
 
 impl<S: Machine + 'static> Run<S> {
     pub(super) fn own_version(&self) -> u32 {
-        self.cluster
-            .world
-            .judge
-            .machines
-            .original()
-            .commands_version()
+        self.judge().machines.original().commands_version()
     }
 
     /// Whether the agreement on the new program is left to the requests that go straight to the state machine.
@@ -177,7 +171,7 @@ impl<S: Machine + 'static> Run<S> {
             // A replica of any group may move to this host.
             planned == 0 && self.rollout.is_final
         } else {
-            self.lost.contains(&node)
+            self.is_lost(node)
         };
         if is_refused {
             return false;
@@ -241,7 +235,8 @@ impl<S: Machine + 'static> Run<S> {
     pub(super) fn is_agreed(&self, version: u32) -> bool {
         let world = &self.cluster.world;
         let mut nodes = world.nodes().filter(|node| !self.is_stranger(*node));
-        nodes.any(|node| world.replica(node).map(Replica::agreed_version) >= Some(version))
+        let agreed = |node| Some(world.replica(node)?.agreed_versions().commands);
+        nodes.any(|node| agreed(node) >= Some(version))
     }
 
     /// Whether a node's program does not know the latest version.
@@ -257,8 +252,8 @@ impl<S: Machine + 'static> Run<S> {
     /// Whether each group accepts the commands that all programs know.
     pub(crate) fn has_agreed_early(&self) -> bool {
         let old = self.cluster.world.setup.old_version.unwrap_or(u32::MAX);
-        self.cluster.worlds().all(|world| {
-            let machines = &world.judge.machines;
+        self.cluster.world.groups().all(|group| {
+            let machines = &group.judge.machines;
             machines.agreed_version() >= old.min(machines.original().commands_version())
         })
     }
@@ -335,7 +330,7 @@ impl<S: Machine + 'static> Run<S> {
             // The second installation ends a hold that the first one has begun.
             for _ in 0..2 {
                 let holds = self.cluster.world.server(node).program.holds_versions;
-                let takes_part = !self.lost.contains(&node) && !self.is_stranger(node);
+                let takes_part = !self.is_lost(node) && !self.is_stranger(node);
                 if (self.is_old(node) || holds) && takes_part {
                     self.install_version(node, latest);
                     self.patiently(|run| run.cluster.is_running(node) && run.has_converged());

@@ -7,7 +7,7 @@ use std::hint::black_box;
 
 use raft_core::collections::VecMap;
 
-use crate::base::draw::Draw;
+use crate::draw::Draw;
 
 /// The inputs that are kept for a situation. The shortest may end within a request, which further bytes would change.
 const INPUTS_MAX: usize = 4;

@@ -11,9 +11,9 @@ use raft_core::replica::{
 use raft_core::{Bytes, Configuration, EntryId, Index, NodeId, Span};
 
 use super::store::MachineStore;
-use crate::base::disk::MemoryDisk;
-use crate::base::hash::{mix, mix_bytes};
-use crate::base::panics::{caught, naming};
+use crate::disk::MemoryDisk;
+use crate::hash::{mix, mix_bytes};
+use crate::panics::{caught, naming};
 
 /// Id of a client's operation, unique in a run.
 pub(crate) type OpId = u64;

@@ -21,8 +21,8 @@ use serde::de::DeserializeOwned;
 use self::answers::{Answers, RequestOf};
 use self::machine::Machine;
 use self::requests::{Requester, WorkloadClients};
-use crate::base::disk::MemoryDisk;
-use crate::base::draw::Draw;
+use crate::disk::MemoryDisk;
+use crate::draw::Draw;
 
 /// A request of a client.
 #[derive(Clone, Debug, PartialEq, Eq)]

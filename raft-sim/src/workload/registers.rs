@@ -8,7 +8,7 @@ use raft_core::replica::{Applied, Command, CommandError, Outbox, Serde, StateMac
 use raft_core::{Bytes, EntryId, Span};
 
 use super::{Request, Workload};
-use crate::base::draw::Draw;
+use crate::draw::Draw;
 
 /// Number of registers: a to z.
 const REGISTERS: usize = 26;
@@ -80,9 +80,6 @@ impl RegisterQuery {
     }
 }
 
-/// The value of the register; for a command, the value before it.
-pub type RegisterReply = Option<u64>;
-
 fn place(register: u8) -> usize {
     usize::from(register) % REGISTERS
 }
@@ -90,9 +87,10 @@ fn place(register: u8) -> usize {
 impl StateMachine for Registers {
     type Command = RegisterCommand;
     type Query = RegisterQuery;
-    type Reply = RegisterReply;
+    /// The value of the register; for a command, the value before it.
+    type Reply = Option<u64>;
 
-    fn apply(&mut self, entry: Applied<RegisterCommand>) -> RegisterReply {
+    fn apply(&mut self, entry: Applied<RegisterCommand>) -> Option<u64> {
         let RegisterCommand { register, change } = entry.command;
         let before = self.0.values[place(register)];
         let name = letter(register) as u8;
@@ -122,7 +120,7 @@ impl StateMachine for Registers {
         Some(self.0.outbox.get_or_insert_default())
     }
 
-    fn query(&self, query: &RegisterQuery) -> RegisterReply {
+    fn query(&self, query: &RegisterQuery) -> Option<u64> {
         self.0.values[place(query.0)]
     }
 
@@ -141,11 +139,11 @@ impl StateMachine for Registers {
         self.0.values = core::array::from_fn(|_| values.next().flatten());
     }
 
-    fn encode_reply(_: &RegisterReply) -> Option<Bytes> {
+    fn encode_reply(_: &Option<u64>) -> Option<Bytes> {
         None
     }
 
-    fn decode_reply(_: &Bytes) -> Option<RegisterReply> {
+    fn decode_reply(_: &Bytes) -> Option<Option<u64>> {
         None
     }
 }

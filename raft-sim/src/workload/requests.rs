@@ -9,7 +9,7 @@ use raft_core::replica::StateMachine;
 use super::Workload;
 use super::answers::{Answers, RequestOf};
 use super::machine::{Machine, OpId};
-use crate::base::draw::Draw;
+use crate::draw::Draw;
 
 /// The random numbers from which the requests of a run are drawn.
 #[derive(Clone)]

@@ -6,7 +6,7 @@ use raft_core::replica::{Durable, Replica, StateMachine};
 use raft_core::{EntryId, Index, Options, RestoreError, Restored, Term, Time};
 
 use super::machine::{Machine, Watched};
-use crate::base::disk::MemoryDisk;
+use crate::disk::MemoryDisk;
 
 const NAME: &str = "machine";
 /// Size of the header: term, index and length of the sessions. The sessions and the state follow.

@@ -13,9 +13,9 @@ use raft_core::{
     RequestId, Restored, SnapshotMark, Status,
 };
 
-use super::server::Process;
+use super::forming::Sign;
 use super::state::World;
-use crate::base::disk::MemoryDisk;
+use crate::disk::MemoryDisk;
 use crate::events::order::AdminCommand;
 use crate::judge::Invariant;
 use crate::workload::machine::Machine;
@@ -65,25 +65,28 @@ impl<S: Machine> World<S> {
     /// Whether a node can run alone without losing acknowledged entries. The node must be a voter, and its disk must
     /// work.
     pub(crate) fn may_go_alone(&self, node: NodeId) -> bool {
-        self.may_leave(node) && self.judge.may_go_alone(node)
+        self.may_leave(node) && self.group.judge.may_go_alone(node)
     }
 
     /// Whether a node can run alone, even if acknowledged entries are lost.
     pub(crate) fn may_leave(&self, node: NodeId) -> bool {
         let server = self.server(node);
-        let sound = server.process.as_ref().is_some_and(Process::lane_is_sound);
+        let sound = server
+            .process
+            .as_ref()
+            .is_some_and(|process| process.log.is_sound());
         let voter = |status: Status<'_>| status.configuration.is_voter(status.identity.member);
         sound
             && !self.is_leaving(node)
             && server.disk.is_sound()
             && self.status(node).is_some_and(voter)
-            && !self.judge.lenient
-            && !self.judge.is_stranger(node)
+            && !self.group.judge.lenient
+            && !self.group.judge.is_stranger(node)
     }
 
     /// Returns the progress of the snapshot that a node receives.
     pub(crate) fn receiving(&self, node: NodeId) -> Option<Receiving> {
-        self.replica(node)?.receiving()
+        self.replica(node)?.diagnostics().receiving
     }
 
     /// Whether a node has received a snapshot completely, and its store still has to verify it.
@@ -98,7 +101,7 @@ impl<S: Machine> World<S> {
         let mark = persist.snapshot.as_deref();
         let installs = matches!(mark, Some(SnapshotMark::Installed(_)));
         let member = self.status(node).map(|status| status.identity.member);
-        if installs && member.is_some() && self.alone.get(&node).copied() == member {
+        if installs && member.is_some() && self.group.alone.get(&node).copied() == member {
             let text = "is a cluster of one, but installs a received snapshot".to_string();
             self.report(node, Invariant::SnapshotsMatchLog, text);
         }
@@ -106,21 +109,21 @@ impl<S: Machine> World<S> {
 
     /// Whether a node is becoming a cluster of its own, and the outcome is open.
     pub(crate) fn is_leaving(&self, node: NodeId) -> bool {
-        self.leaving.contains_key(&node)
+        self.group.leaving.contains_key(&node)
     }
 
     /// Whether the node of a member has since become a cluster of its own, under another identity.
     pub(crate) fn precedes_solo(&self, member: Member) -> bool {
-        let alone = self.alone.get(&member.node);
+        let alone = self.group.alone.get(&member.node);
         alone.is_some_and(|alone| *alone != member)
     }
 
     /// Returns the ID of the cluster that a command creates, a new one for each `Solo`.
-    pub(super) const fn next_cluster(&mut self, order: AdminCommand) -> ClusterId {
+    pub(super) fn next_cluster(&mut self, order: AdminCommand) -> ClusterId {
         if matches!(order, AdminCommand::Solo) {
-            self.last_cluster.0 += 1;
+            self.group.last_cluster.0 += 1;
         }
-        self.last_cluster
+        self.group.last_cluster
     }
 
     /// Records that a running node has started to change its identity to `member`.
@@ -130,7 +133,9 @@ impl<S: Machine> World<S> {
         let changed = identity
             .filter(|identity| identity.member == member && self.server(node).member != member);
         if let Some(Identity { cluster, .. }) = changed {
-            self.leaving.insert(node, Leaving::new(member, cluster));
+            self.group
+                .leaving
+                .insert(node, Leaving::new(member, cluster));
         }
     }
 
@@ -150,14 +155,16 @@ impl<S: Machine> World<S> {
         let Some(mut alone) = alone.ok().filter(votes) else {
             return;
         };
-        if !self.judge.may_go_alone(node) {
+        if !self.group.judge.may_go_alone(node) {
             return;
         }
         let cluster = self.next_cluster(AdminCommand::Solo);
         self.counts.alone.stopped += 1;
-        self.leaving.insert(node, Leaving::new(member, cluster));
+        self.group
+            .leaving
+            .insert(node, Leaving::new(member, cluster));
         let mut inputs = vec![Input::Solo {
-            request: RequestId(self.last_order),
+            request: RequestId(self.group.last_order),
             expect: identity.cluster,
             cluster,
             store: member.store,
@@ -191,9 +198,9 @@ impl<S: Machine> World<S> {
         wal: &mut Wal<MemoryDisk>,
         persist: &Persist,
     ) -> Option<Input> {
-        let leaving = self.leaving.get_mut(&node);
+        let leaving = self.group.leaving.get_mut(&node);
         if !leaving.is_some_and(|leaving| leaving.keeps(persist)) {
-            self.judge.persisting(node, persist, None);
+            self.group.judge.persisting(node, persist, None);
         }
         wal.append(persist).ok()?;
         wal.sync().ok()?;
@@ -201,27 +208,28 @@ impl<S: Machine> World<S> {
         let boot = persist.boot;
         let id = persist.id;
         self.settle_synced(node, id);
-        self.judge.synced(node, id);
+        self.group.judge.synced(node, id);
         Some(Input::Persisted { store, boot, id })
     }
 
     /// Handles writes that became durable: a new identity among them makes the node a cluster of its own.
     pub(super) fn settle_synced(&mut self, node: NodeId, id: PersistId) {
         let mut writes = self
+            .group
             .leaving
             .get(&node)
             .into_iter()
             .flat_map(|leaving| &leaving.writes);
         let named = writes.find(|write| write.identity.is_some());
         let done = named.is_some_and(|write| write.id <= id);
-        if done && let Some(leaving) = self.leaving.remove(&node) {
+        if done && let Some(leaving) = self.group.leaving.remove(&node) {
             self.is_alone(leaving);
         }
     }
 
     /// Handles the start of a node whose change of identity was open. Its disk decides.
     pub(super) fn settle_restored(&mut self, node: NodeId, restored: &Restored) {
-        let Some(leaving) = self.leaving.remove(&node) else {
+        let Some(leaving) = self.group.leaving.remove(&node) else {
             return;
         };
         if restored.identity.member == leaving.member {
@@ -236,26 +244,32 @@ impl<S: Machine> World<S> {
     fn is_alone(&mut self, leaving: Leaving) {
         let member = leaving.member;
         let node = leaving.member.node;
-        self.alone.insert(node, member);
-        if !self.judge.may_be_judged_by(node) {
+        if self.setup.forms_cluster {
+            self.check_cluster(node, leaving.cluster);
+            self.sign(node, || Sign::Created(member));
+        } else {
+            self.group.alone.insert(node, member);
+        }
+        if !self.group.judge.may_be_judged_by(node) {
             self.counts.alone.behind += 1;
-            self.left.insert(self.server(node).member);
+            let former = self.server(node).member;
+            self.group.left.insert(former);
             self.is_now(node, member);
-            self.judge.estrange(node);
+            self.group.judge.estrange(node);
             return;
         }
         self.server_mut(node).member = member;
-        self.removed.clear();
-        self.cluster = leaving.cluster;
-        self.judge.alone(member);
+        self.group.removed.clear();
+        self.group.cluster = leaving.cluster;
+        self.group.judge.alone(member);
         let others: Vec<NodeId> = self.nodes().filter(|other| *other != node).collect();
         for other in others {
             if self.belongs_to_a_cluster(other) {
-                self.judge.estrange(other);
+                self.group.judge.estrange(other);
             }
         }
         for write in &leaving.writes {
-            self.judge.persisting(node, write, None);
+            self.group.judge.persisting(node, write, None);
         }
     }
 
@@ -275,4 +289,42 @@ fn whole(disk: &MemoryDisk, id: EntryId) -> Option<Input> {
     let mut snapshots = SnapshotStore::open(disk.clone()).ok()?;
     snapshots.read(id).ok()?.finish().ok()?;
     Some(Input::SnapshotRestored { id })
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::Schedule;
+
+    /// Node 3 is killed during its `solo`, and misses a commit of its old cluster before it starts.
+    #[test]
+    fn a_node_that_left_behind_is_checked_under_its_new_identity() {
+        let text = "
+            nodes 3
+            spares 2
+            profile tolerated
+            option seed 1096
+            segment_bytes 8192
+            start 1
+            start 2
+            start 3
+            timeout 1
+            hold deliver 1>3 RequestPreVote term=1 last=0@0
+            act 3
+            deliver 3>1 PreVoteReply term=1 granted=true
+            disk 1
+            hold deliver 1>3 RequestVote term=1 last=0@0
+            act 3
+            disk 3
+            deliver 3>1 VoteReply term=1 granted=true
+            hold deliver 1>2 AppendEntries term=1 previous=0@0 last=1@1 commit=0
+            call 2
+            disk 2
+            order 3 solo
+            kill 3
+            disk 1
+            deliver 2>1 AppendReply term=1 matched=1
+            start 3
+        ";
+        Schedule::parse(text).unwrap().assert_clean();
+    }
 }

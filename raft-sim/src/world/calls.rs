@@ -9,16 +9,6 @@ use super::state::World;
 use crate::workload::machine::Machine;
 
 impl<S: Machine> World<S> {
-    /// Begins the calls that are due, unless earlier ones are under way.
-    pub(super) fn begin_call(&mut self, node: NodeId) {
-        if let Some(process) = self.process_mut(node)
-            && let Owner::Process(replica) = &mut process.owner
-            && replica.has_calls()
-        {
-            process.call = replica.take_task();
-        }
-    }
-
     /// Whether a node's state machine is being called.
     pub(crate) fn is_calling(&self, node: NodeId) -> bool {
         self.process(node)
@@ -32,15 +22,16 @@ impl<S: Machine> World<S> {
         {
             process.inputs += 1;
             let done = task.run();
+            // The next drain may lend the state machine again, before the checker sees it.
+            let executions = done.unchecked_machine().executions.take();
             match &mut process.owner {
-                Owner::Process(replica) => replica.put_back(at, done),
+                Owner::Process(engine) => engine.complete(at, done),
                 &mut Owner::Host(id) => {
-                    // The next drain may lend the state machine again, before the checker sees it.
-                    for execution in done.unchecked_machine().executions.take() {
-                        self.judge.executed(node, &execution);
-                    }
-                    self.tell_host(at, node, GroupsInput::TaskDone(id, done.into()));
+                    self.tell_host(at, node, GroupsInput::TaskDone(id, done.into()))
                 }
+            }
+            for execution in executions {
+                self.group.judge.executed(node, &execution);
             }
             self.check_restored(node);
         }
@@ -57,7 +48,7 @@ impl<S: Machine> World<S> {
                 .replica(node)
                 .map(|replica| replica.unchecked_machine().image())
         {
-            self.judge.restored(node, id, read, &machine);
+            self.group.judge.restored(node, id, read, &machine);
         }
     }
 }

@@ -9,26 +9,27 @@ use std::panic::{RefUnwindSafe, UnwindSafe};
 
 use raft_core::collections::IdMap;
 use raft_core::groups::Packet;
-use raft_core::groups::Roster;
-use raft_core::replica::{Replica, RequestError, SessionId, SnapshotRefusal};
+use raft_core::replica::{
+    Replica, ReplicaInput, RequestError, SessionId, Setting, SnapshotRefusal,
+};
 use raft_core::wal::RecoveryError;
 use raft_core::{
-    Alert, Boot, EntryId, Envelope, GroupId, HaltReason, Index, NodeId, Options, Outcome,
+    Alert, Boot, Bytes, EntryId, Envelope, GroupId, HaltReason, Index, NodeId, Options, Outcome,
     RequestId, Span, Status, Time,
 };
 use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng, SeedableRng};
 
 use super::capacity::Capacity;
-use super::event_loop::{Scheduled, Seat};
+use super::event_loop::{Scheduled, Timing};
+use super::group::Group;
 use super::network::{Links, Network};
 use super::procedures::Ending;
 use super::sessions::Heard;
 use super::setup::Setup;
-use super::shared_log::new_disk;
 use super::state::World;
 use super::state_costs::StateCosts;
-use crate::base::disk::MemoryDisk;
+use crate::disk::MemoryDisk;
 use crate::events::recorder::Recorder;
 use crate::events::step::{Sent, Step};
 use crate::events::trace::{Fate, Happening, Trace};
@@ -40,9 +41,7 @@ use crate::workload::machine::{Machine, OpId, Watched, place};
 /// An invariant checker observes all nodes. If a node breaks an invariant of Raft, the cluster panics with a
 /// description.
 pub struct Cluster<S: Machine> {
-    /// The selected group, and the other ones if the machines host many.
     pub(crate) world: Box<World<S>>,
-    pub(super) others: Vec<Box<World<S>>>,
     /// The first group that has broken an invariant, once another one was selected.
     pub(crate) broken: Option<GroupId>,
     pub(super) rng: ChaCha8Rng,
@@ -54,16 +53,12 @@ pub struct Cluster<S: Machine> {
     pub(crate) links: Links,
     /// The delay of messages on a link that healed.
     pub(crate) healthy_delay: Span,
-    pub(super) seats: Vec<Seat>,
+    pub(super) timings: Vec<Timing>,
     pub(crate) state_costs: StateCosts,
     /// When the last work ends that has begun with such a cost.
     pub(super) costly_work_ends: Time,
     /// The speeds of each machine, if they are limited. Of the network, only `delay_min` then applies to packets.
     pub(super) capacities: Vec<Capacity>,
-    /// The disk of each host's shared log, if hosts have such logs.
-    pub(super) shared_disks: Vec<MemoryDisk>,
-    /// The roster that each host has stored.
-    pub(super) rosters: Vec<Roster>,
     /// A host that the others do not list when they start, as if it had been added later.
     pub(crate) unlisted: Option<NodeId>,
     /// Messages that may arrive again much later.
@@ -73,6 +68,10 @@ pub struct Cluster<S: Machine> {
     /// Selects the messages that do not travel, but wait in `held`.
     pub(super) is_held: Option<Selection>,
     pub(super) held: Vec<Flight>,
+    /// The questions and answers in transit, by their numbers.
+    pub(super) letters: IdMap<u64, Bytes>,
+    /// The share of them that is late.
+    pub(crate) late_letters_percent: u64,
     pub(crate) last_op: OpId,
     pub(super) replies: IdMap<RequestId, Result<S::Reply, RequestError>>,
     pub(super) ordered: IdMap<RequestId, Result<Outcome, RequestError>>,
@@ -120,6 +119,8 @@ pub(super) struct Flight {
     pub(super) packet: Packet,
     pub(super) to: NodeId,
     pub(super) sent: Time,
+    /// The bytes in which an endpoint has sent it, with the address of its sender.
+    pub(super) letter: Option<Bytes>,
     /// The name of the message in a recorded schedule.
     pub(super) name: Option<Sent>,
 }
@@ -176,28 +177,12 @@ impl<S: Machine> Cluster<S> {
     /// Creates a cluster of which no node runs yet.
     pub(crate) fn stopped(setup: Setup<S>, network: Network) -> Self {
         let nodes = usize::try_from(setup.servers()).unwrap_or(usize::MAX);
-        let others = (1..setup.hosting.map_or(1, |hosting| hosting.groups)).map(GroupId);
-        let world_of = |group| {
-            let mut setup = setup.clone();
-            if setup.hosting.is_some() {
-                setup.hooks = setup.hooks.of_group(group);
-            }
-            Box::new(World::of_group(setup, group))
-        };
-        let hosts = setup
-            .hosting
-            .and_then(|hosting| hosting.log)
-            .map_or(0, |_| setup.servers());
-        let disks = (1..=hosts).map(|host| new_disk(NodeId(host), setup.disk_traits));
         Self {
-            shared_disks: disks.collect(),
-            rosters: vec![Roster::default(); nodes],
             unlisted: None,
-            others: others.map(world_of).collect(),
             broken: None,
             endings: IdMap::new(),
             rng: ChaCha8Rng::seed_from_u64(setup.seed),
-            world: world_of(GroupId(0)),
+            world: Box::new(World::new(setup)),
             network,
             queue: BinaryHeap::new(),
             scheduled: 0,
@@ -205,7 +190,7 @@ impl<S: Machine> Cluster<S> {
             free: Vec::new(),
             links: Links::new(nodes),
             healthy_delay: Span(500_000),
-            seats: vec![Seat::new(); nodes],
+            timings: vec![Timing::new(); nodes],
             state_costs: StateCosts::default(),
             costly_work_ends: Time(0),
             capacities: Vec::new(),
@@ -213,6 +198,8 @@ impl<S: Machine> Cluster<S> {
             calls: Vec::new(),
             is_held: None,
             held: Vec::new(),
+            letters: IdMap::new(),
+            late_letters_percent: 0,
             last_op: 0,
             replies: IdMap::new(),
             ordered: IdMap::new(),
@@ -268,8 +255,9 @@ impl<S: Machine> Cluster<S> {
     pub fn compare_states(&mut self, interval: Span) {
         self.world.setup.compare_interval = interval;
         for node in self.nodes() {
+            let at = self.local(node);
             if let Some(replica) = self.world.replica_mut(node) {
-                replica.compare_states(interval);
+                replica.report(at, ReplicaInput::Set(Setting::CompareInterval(interval)));
             }
             self.collect(node);
         }
@@ -326,19 +314,14 @@ impl<S: Machine> Cluster<S> {
     /// Returns the alerts that nodes raised so far.
     #[must_use]
     pub fn alerts(&self) -> &[(NodeId, Alert)] {
-        &self.world.alerts
+        &self.world.group.alerts
     }
 
     /// Returns the first violation of an invariant, if there is one.
     #[must_use]
     pub fn violation(&self) -> Option<&Violation> {
-        match self.broken {
-            Some(group) => self
-                .worlds()
-                .find(|world| world.group == group)?
-                .violation(),
-            None => self.world.violation(),
-        }
+        let group = self.broken.unwrap_or(self.world.group.id);
+        self.group(Some(group)).judge.violation()
     }
 
     /// Returns the number of events so far, such as delivered messages, timers and syncs.
@@ -355,14 +338,13 @@ impl<S: Machine> Cluster<S> {
 
     /// Returns the trace, if tracing is on.
     #[must_use]
-    pub const fn trace(&self) -> Option<&Trace> {
-        self.world.trace.as_ref()
+    pub fn trace(&self) -> Option<&Trace> {
+        self.world.group.trace.as_ref()
     }
 
     /// Starts to record a trace.
     pub fn start_trace(&mut self) {
-        self.world.start_trace();
-        self.others.iter_mut().for_each(|world| world.start_trace());
+        self.world.group.all.iter_mut().for_each(Group::start_trace);
     }
 
     /// Runs until a node is the leader, and returns it.
@@ -416,16 +398,16 @@ impl<S: Machine> Cluster<S> {
         happened
     }
 
-    pub(super) fn seat(&self, node: NodeId) -> &Seat {
-        &self.seats[place(node)]
+    pub(super) fn timing(&self, node: NodeId) -> &Timing {
+        &self.timings[place(node)]
     }
 
-    pub(super) fn seat_mut(&mut self, node: NodeId) -> &mut Seat {
-        &mut self.seats[place(node)]
+    pub(super) fn timing_mut(&mut self, node: NodeId) -> &mut Timing {
+        &mut self.timings[place(node)]
     }
 
     pub(crate) fn local(&self, node: NodeId) -> Time {
-        self.seat(node).clock.at(self.now())
+        self.timing(node).clock.at(self.now())
     }
 
     pub(super) fn boot(&self, node: NodeId) -> Option<Boot> {

@@ -1,9 +1,10 @@
 //! The results of a step for its driver, and the numbers of events so far.
 
 use raft_core::replica::{RequestError, SessionId, SnapshotRefusal};
-use raft_core::{EntryId, Envelope, Outcome, RequestId};
+use raft_core::{EntryId, Envelope, NodeId, Outcome, RequestId};
 
 use super::alone::AloneCounts;
+use super::forming::{Posted, Sign};
 use super::shared_log::SharedCounts;
 use crate::events::order::AdminCommand;
 use crate::workload::machine::OpId;
@@ -15,14 +16,31 @@ pub(crate) struct Effects<R> {
         reason = "nodes hand them out and take them as they are"
     )]
     pub(crate) sent: Vec<Box<Envelope>>,
+    /// Messages for addresses, from nodes with a list of peers.
+    pub(super) letters: Vec<Posted>,
+    /// Events of their formation.
+    pub(crate) signs: Vec<(NodeId, Sign)>,
     /// Hash of the node's state after its last actions.
     pub(crate) state: u64,
     pub(crate) replies: Vec<(OpId, Result<R, RequestError>)>,
     pub(crate) ordered: Vec<(RequestId, AdminCommand, Result<Outcome, RequestError>)>,
     pub(crate) snapshots: Vec<(RequestId, Result<EntryId, SnapshotRefusal>)>,
     pub(crate) registered: Vec<(OpId, SessionId)>,
-    /// The process died, and its machine refuses connections.
-    pub(crate) died: bool,
+}
+
+impl<R> Effects<R> {
+    pub(super) const fn new() -> Self {
+        Self {
+            sent: Vec::new(),
+            letters: Vec::new(),
+            signs: Vec::new(),
+            state: 0,
+            replies: Vec::new(),
+            ordered: Vec::new(),
+            snapshots: Vec::new(),
+            registered: Vec::new(),
+        }
+    }
 }
 
 impl<R> Effects<R> {

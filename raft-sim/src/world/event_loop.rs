@@ -12,14 +12,14 @@ use super::clock::LocalClock;
 use super::cluster::Cluster;
 use super::hangs::Hangs;
 use super::sessions::Heard;
-use crate::base::hash::mix;
 use crate::events::step::{Step, Trouble};
+use crate::hash::mix;
 use crate::judge::Invariant;
 use crate::workload::machine::Machine;
 
 /// The scheduling state of a server.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Seat {
+pub(super) struct Timing {
     pub(super) clock: LocalClock,
     pub(super) tick: Option<Time>,
     /// The last deadline that expired, and how often it did.
@@ -49,6 +49,8 @@ pub(super) enum What {
         bytes: u64,
     },
     Deliver(u32),
+    /// A question or its answer reaches a node.
+    Letter(NodeId, u64),
     Tick(NodeId),
     /// A step of a host's shared log, with its number.
     SharedLog(NodeId, u64),
@@ -89,7 +91,7 @@ const MILLI: u64 = 1_000_000;
 /// The longest time that reading entries from the log takes.
 const READ_MAX: Span = Span(100_000);
 
-impl Seat {
+impl Timing {
     pub(super) fn new() -> Self {
         Self {
             slow: 1,
@@ -127,6 +129,11 @@ impl<S: Machine> Cluster<S> {
         match what {
             What::Arrive { slot, bytes } => self.enqueue(slot, bytes),
             What::Deliver(slot) => self.deliver(slot),
+            What::Letter(node, number) => {
+                if !self.postponed(node, what) {
+                    self.deliver_letter(node, number);
+                }
+            }
             What::Tick(node) => self.tick(node),
             What::SharedLog(node, timer) => {
                 if !self.postponed(node, what) {
@@ -154,11 +161,11 @@ impl<S: Machine> Cluster<S> {
 
     /// Postpones an event if the node is paused or its part hangs, and returns whether it did.
     fn postponed(&mut self, node: NodeId, what: What) -> bool {
-        let seat = self.seat(node);
-        let until = seat.paused_until.max(seat.hangs.end_for(what));
+        let timing = self.timing(node);
+        let until = timing.paused_until.max(timing.hangs.end_for(what));
         let paused = until > self.now();
         if paused {
-            self.seat_mut(node).hangs.postponed += 1;
+            self.timing_mut(node).hangs.postponed += 1;
             self.schedule(until, what);
         }
         paused
@@ -188,10 +195,13 @@ impl<S: Machine> Cluster<S> {
         let at = self.local(to);
         let group = match &flight.packet {
             Packet::Group(envelope) => envelope.from.group,
-            Packet::Host(_) => self.world.group,
+            Packet::Host(_) => self.world.group.id,
         };
         self.in_group(group, |cluster| {
             cluster.trace_message(&flight, None);
+            if let Some(letter) = flight.letter {
+                cluster.world.note_sender(to, letter);
+            }
             match flight.packet {
                 Packet::Group(envelope) => cluster.world.handle(at, to, Input::Receive(envelope)),
                 packet @ Packet::Host(_) => {
@@ -237,14 +247,14 @@ impl<S: Machine> Cluster<S> {
     }
 
     fn tick(&mut self, node: NodeId) {
-        if self.seat(node).tick != Some(self.now()) {
+        if self.timing(node).tick != Some(self.now()) {
             return;
         }
         if self.postponed(node, What::Tick(node)) {
-            self.seat_mut(node).tick = Some(self.paused_until(node));
+            self.timing_mut(node).tick = Some(self.paused_until(node));
             return;
         }
-        self.seat_mut(node).tick = None;
+        self.timing_mut(node).tick = None;
         let at = self.local(node);
         let deadline = self.world.next_deadline(node);
         let deadline = deadline.filter(|deadline| *deadline <= at);
@@ -265,7 +275,7 @@ impl<S: Machine> Cluster<S> {
 
     /// Checks that an expired deadline changes. Otherwise a node would keep its processor busy.
     fn meet(&mut self, node: NodeId, deadline: Time, most: u32) {
-        let met = &mut self.seat_mut(node).met;
+        let met = &mut self.timing_mut(node).met;
         *met = (deadline, if met.0 == deadline { met.1 + 1 } else { 1 });
         if met.1 > most {
             let text = format!("its timer expired {} times with the same deadline", met.1);
@@ -291,16 +301,19 @@ impl<S: Machine> Cluster<S> {
 
     /// Collects the effects of a node's step, and schedules the events that follow.
     pub(crate) fn collect(&mut self, node: NodeId) {
-        if core::mem::take(&mut self.world.effects.died) {
+        if core::mem::take(&mut self.world.died) {
             self.tell_down(node);
         }
-        let mut sent = core::mem::take(&mut self.world.effects.sent);
+        let mut sent = core::mem::take(&mut self.world.group.effects.sent);
         self.hash = mix(self.hash, sent.len() as u64);
         for envelope in sent.drain(..) {
             self.transmit(Packet::Group(envelope));
         }
-        self.world.effects.sent = sent;
-        for (op, result) in self.world.effects.replies.drain(..) {
+        self.world.group.effects.sent = sent;
+        if !self.world.group.effects.letters.is_empty() {
+            self.post_letters(node);
+        }
+        for (op, result) in self.world.group.effects.replies.drain(..) {
             self.hash = mix(self.hash, op << 1 | u64::from(result.is_ok()));
             if self.listens {
                 self.heard.push((op, Heard::of(&result)));
@@ -310,23 +323,23 @@ impl<S: Machine> Cluster<S> {
                 assert!(before.is_none(), "a request has one outcome");
             }
         }
-        for (request, _, outcome) in self.world.effects.ordered.drain(..) {
+        for (request, _, outcome) in self.world.group.effects.ordered.drain(..) {
             self.hash = mix(self.hash, request.0 << 1 | u64::from(outcome.is_ok()));
             if self.keeps_replies {
                 self.ordered.insert(request, outcome);
             }
         }
-        for (request, result) in self.world.effects.snapshots.drain(..) {
+        for (request, result) in self.world.group.effects.snapshots.drain(..) {
             self.hash = mix(self.hash, request.0 << 1 | u64::from(result.is_ok()));
             if self.keeps_replies {
                 self.snapshots.insert(request, result);
             }
         }
-        for (op, session) in self.world.effects.registered.drain(..) {
+        for (op, session) in self.world.group.effects.registered.drain(..) {
             self.hash = mix(self.hash, op << 1 | 1);
             self.session_of.insert(RequestId(op), session);
         }
-        self.hash = mix(self.hash, self.world.effects.state);
+        self.hash = mix(self.hash, self.world.group.effects.state);
         self.schedule_work(node);
         self.schedule_tick(node);
     }
@@ -339,7 +352,7 @@ impl<S: Machine> Cluster<S> {
             process.scheduled |= work.bit();
             let boot = process.boot;
             let at = self.now() + Span(takes(self));
-            self.schedule(at, What::Process(self.world.group, node, boot, work));
+            self.schedule(at, What::Process(self.world.group.id, node, boot, work));
         }
     }
 
@@ -350,12 +363,12 @@ impl<S: Machine> Cluster<S> {
         };
         let snapshots = process.snapshots.is_busy();
         let calls = process.call.is_some();
-        let slow = self.seat(node).slow;
-        let lag = self.seat(node).lag.0;
+        let slow = self.timing(node).slow;
+        let lag = self.timing(node).lag.0;
         let sync_max = self.network.sync_max;
-        if process.lane_is_busy() {
-            let syncs = process.is_syncing();
-            let only_waits = !syncs && process.reads.is_empty();
+        if process.log.is_busy() {
+            let syncs = process.log.is_syncing();
+            let only_waits = process.log.only_waits();
             let longest = if syncs { sync_max } else { READ_MAX.0 };
             if only_waits {
                 self.plan(node, Work::Retry, |_| FULL_RETRY.0);
@@ -400,11 +413,11 @@ impl<S: Machine> Cluster<S> {
             } else {
                 Span(1)
             };
-        let seat = self.seat_mut(node);
-        let at = seat.clock.when(deadline).max(soonest);
+        let timing = self.timing_mut(node);
+        let at = timing.clock.when(deadline).max(soonest);
         // A timer that fires too early is scheduled again.
-        if seat.tick.is_none_or(|tick| at < tick) {
-            seat.tick = Some(at);
+        if timing.tick.is_none_or(|tick| at < tick) {
+            timing.tick = Some(at);
             self.schedule(at, What::Tick(node));
         }
     }

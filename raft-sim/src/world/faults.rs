@@ -6,10 +6,9 @@ use rand_core::Rng;
 use super::cluster::Cluster;
 use super::hangs::Hangs;
 use super::steps::affect;
-use crate::base::disk::MemoryDisk;
 use crate::events::step::{Death, Step};
 use crate::events::trace::Happening;
-use crate::workload::machine::{Machine, place};
+use crate::workload::machine::Machine;
 
 impl<S: Machine> Cluster<S> {
     /// Records a step and executes it. The caller collects its effects, if it has any.
@@ -18,7 +17,7 @@ impl<S: Machine> Cluster<S> {
         if let Step::Room { node, bytes } = *step {
             return self.share_space(node, bytes);
         }
-        if let Some(disk) = self.shared_disks.get(place(step.node())) {
+        if let Some(disk) = &self.world.computer(step.node()).shared_disk {
             affect(disk, step);
             // The other disks of the host have no log.
             if matches!(step, Step::FailSync { .. }) {
@@ -39,17 +38,12 @@ impl<S: Machine> Cluster<S> {
                 self.in_group(group, |cluster| cluster.world.abandon_requests(step.node()));
             }
         }
-        self.world.hosts[place(step.node())].take_if(|_| ends);
+        self.world.computer_mut(step.node()).host.take_if(|_| ends);
     }
 
     /// Leaves this many bytes free for the log and all snapshots of a machine together, or any number.
     pub(crate) fn share_space(&self, node: NodeId, free: Option<u64>) {
-        let of_groups = self.worlds().map(|world| &world.server(node).disk);
-        let disks: Vec<_> = of_groups
-            .chain(self.shared_disks.get(place(node)))
-            .cloned()
-            .collect();
-        MemoryDisk::share_space(&disks, free);
+        self.world.computer(node).share_space(free);
     }
 
     /// Kills the process. Its writes stay in the page cache.
@@ -100,12 +94,12 @@ impl<S: Machine> Cluster<S> {
     /// Pauses a node. Its events wait until the given time.
     pub(crate) fn pause(&mut self, node: NodeId, until: Time) {
         self.world.note(|| Happening::Pause { node, until });
-        let seat = self.seat_mut(node);
-        seat.paused_until = seat.paused_until.max(until);
+        let timing = self.timing_mut(node);
+        timing.paused_until = timing.paused_until.max(until);
     }
 
     pub(crate) fn hangs(&mut self, node: NodeId) -> &mut Hangs {
-        &mut self.seat_mut(node).hangs
+        &mut self.timing_mut(node).hangs
     }
 
     /// Lets the log and the snapshot jobs of a machine wait until the given time.
@@ -116,7 +110,7 @@ impl<S: Machine> Cluster<S> {
     }
 
     pub(crate) fn paused_until(&self, node: NodeId) -> Time {
-        self.seat(node).paused_until
+        self.timing(node).paused_until
     }
 
     pub(crate) fn is_paused(&self, node: NodeId) -> bool {
@@ -125,16 +119,16 @@ impl<S: Machine> Cluster<S> {
 
     pub(crate) fn set_clock_rate(&mut self, node: NodeId, rate: u64) {
         let now = self.now();
-        self.seat_mut(node).clock.set_rate(now, rate);
+        self.timing_mut(node).clock.set_rate(now, rate);
         // The node's timer expires at a different world time now.
-        self.seat_mut(node).tick = None;
+        self.timing_mut(node).tick = None;
         self.schedule_tick(node);
     }
 
     pub(crate) fn jump_clock(&mut self, node: NodeId, span: Span) {
         let now = self.now();
-        self.seat_mut(node).clock.jump(now, span);
-        self.seat_mut(node).tick = None;
+        self.timing_mut(node).clock.jump(now, span);
+        self.timing_mut(node).tick = None;
         self.schedule_tick(node);
     }
 
@@ -151,10 +145,10 @@ impl<S: Machine> Cluster<S> {
     }
 
     pub(crate) fn set_disk_lag(&mut self, node: NodeId, lag: Span) {
-        self.seat_mut(node).lag = lag;
+        self.timing_mut(node).lag = lag;
     }
 
     pub(crate) fn set_slow_disk(&mut self, node: NodeId, times: u64) {
-        self.seat_mut(node).slow = times;
+        self.timing_mut(node).slow = times;
     }
 }

@@ -29,7 +29,11 @@ impl Hangs {
                 Some((busy, until)) if busy == group => self.calls.max(until),
                 Some(_) | None => self.calls,
             },
-            What::Process(..) | What::Arrive { .. } | What::Deliver(_) | What::Tick(_) => Time(0),
+            What::Process(..)
+            | What::Arrive { .. }
+            | What::Deliver(_)
+            | What::Letter(..)
+            | What::Tick(_) => Time(0),
         }
     }
 }

@@ -99,7 +99,8 @@ impl<S: Machine> World<S> {
         order: RequestId,
         request: HostRequest,
     ) -> RequestId {
-        self.host_requests
+        self.group
+            .host_requests
             .open
             .insert(order, OpenRequest { node, request });
         RequestId(order.0 + 1)
@@ -107,26 +108,28 @@ impl<S: Machine> World<S> {
 
     /// Whether a procedure is pending.
     pub(crate) fn runs_procedures(&self) -> bool {
-        self.host_requests
+        self.group
+            .host_requests
             .any(|request| matches!(request, HostRequest::Procedure { .. }))
     }
 
     /// Whether a procedure that removes this group is pending.
     pub(crate) fn runs_removal(&self) -> bool {
-        self.host_requests
+        self.group
+            .host_requests
             .any(|request| matches!(request, HostRequest::Procedure { removes: true, .. }))
     }
 
     /// Ends the requests to a host whose process has ended.
     pub(super) fn abandon_requests(&mut self, node: NodeId) {
         let mut abandoned = Vec::new();
-        for (order, open) in &self.host_requests.open {
+        for (order, open) in &self.group.host_requests.open {
             if open.node == node {
                 abandoned.push(*order);
             }
         }
         for order in abandoned {
-            self.host_requests.end(order, self.now);
+            self.group.host_requests.end(order, self.now);
         }
     }
 
@@ -136,7 +139,7 @@ impl<S: Machine> World<S> {
         let Some(hosting) = self.setup.hosting else {
             return;
         };
-        let requests = &self.host_requests;
+        let requests = &self.group.host_requests;
         let is_wanted = requests.any(|request| request.hosts().contains(&node));
 
         // A paused host handles its messages late, so its time counts from the end of the pause.
@@ -152,9 +155,13 @@ impl<S: Machine> World<S> {
 
     /// Ends a request to a host, and checks that its result is the only one and is true.
     pub(super) fn check_result(&mut self, order: RequestId, result: Result<(), GroupsError>) {
-        let Some(OpenRequest { node, request }) = self.host_requests.end(order, self.now) else {
+        let Some(OpenRequest { node, request }) = self.group.host_requests.end(order, self.now)
+        else {
             let text = format!("request {order} to a host has a second outcome: {result:?}");
-            return self.judge.report(None, Invariant::OutcomesInTime, text);
+            return self
+                .group
+                .judge
+                .report(None, Invariant::OutcomesInTime, text);
         };
 
         let is_true = match (&request, result) {
@@ -163,9 +170,10 @@ impl<S: Machine> World<S> {
             }
             (HostRequest::Attach { host, since }, Ok(())) => {
                 // The checker follows only the configurations of the first cluster with this group id.
-                self.judge.is_stranger(node) || self.judge.has_made_a_voter(*host, *since)
+                self.group.judge.is_stranger(node)
+                    || self.group.judge.has_made_a_voter(*host, *since)
             }
-            (HostRequest::Delete { store, .. }, Ok(())) => self.deleted.contains(store),
+            (HostRequest::Delete { store, .. }, Ok(())) => self.group.deleted.contains(store),
             (HostRequest::Delete { force, .. }, Err(error)) => {
                 // Membership is the only reason for a refusal, and force overrides it.
                 !force && matches!(error, GroupsError::StillAMember(_))
@@ -182,12 +190,13 @@ impl<S: Machine> World<S> {
 
     /// Whether a host has durable entries of the group, or had a store that is gone since its reply.
     fn has_had_entries(&self, host: NodeId) -> bool {
-        if self.judge.is_stranger(host) {
+        if self.group.judge.is_stranger(host) {
             // The checker follows only the disks of the first cluster with this group id.
             return self
                 .status(host)
                 .is_none_or(|status| status.durable > Index(0));
         }
-        self.judge.has_durable_entries(host) || self.deleted.iter().any(|store| store.node == host)
+        self.group.judge.has_durable_entries(host)
+            || self.group.deleted.iter().any(|store| store.node == host)
     }
 }

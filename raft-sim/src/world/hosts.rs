@@ -1,12 +1,12 @@
-//! Hosts with many groups: the replicas of a machine live in one [`Groups`], and each group has its own [`World`].
+//! Hosts with many groups: the replicas of a machine live in one [`Groups`].
 //!
-//! A cluster works on its selected group. The hosts, the time and the counts move to whichever world is selected, so all
-//! code for a single group also runs here.
+//! Steps and faults name a node, and concern its replica of the selected group. So all code for a single group also runs
+//! here.
 //!
 //! Invariant: only [`Cluster::select`] changes the selected group for longer than a call.
 
 use std::collections::BTreeMap;
-use std::mem::{swap, take};
+use std::mem::take;
 
 use raft_core::groups::{
     Groups, GroupsError, GroupsInput, GroupsOptions, GroupsOutput, Packet, ReplicaId,
@@ -17,6 +17,7 @@ use raft_core::{Action, GroupId, Input, NodeId, RequestId, Span, StorageId, Time
 use rand_core::Rng;
 
 use super::cluster::Cluster;
+use super::group::{Group, place_of};
 use super::lifecycle::group_of_order;
 use super::server::Owner;
 use super::shared_log::SharedLane;
@@ -160,11 +161,11 @@ impl<S: Machine> World<S> {
 
     /// Returns the groups of a node's host, if it runs.
     pub(crate) fn host(&self, node: NodeId) -> Option<&Groups<Watched<S>>> {
-        Some(&self.hosts.get(place(node))?.as_ref()?.groups)
+        Some(&self.computers.get(place(node))?.host.as_ref()?.groups)
     }
 
     pub(crate) fn host_mut(&mut self, node: NodeId) -> Option<&mut Groups<Watched<S>>> {
-        Some(&mut self.hosts.get_mut(place(node))?.as_mut()?.groups)
+        Some(&mut self.computers.get_mut(place(node))?.host.as_mut()?.groups)
     }
 
     /// Returns the id of a node's running replica on its host.
@@ -177,7 +178,7 @@ impl<S: Machine> World<S> {
 
     /// Passes an input to a node's host. A host that is down loses it.
     pub(super) fn tell_host(&mut self, at: Time, node: NodeId, input: GroupsInput<Watched<S>>) {
-        if let Some(Some(host)) = self.hosts.get_mut(place(node)) {
+        if let Some(host) = &mut self.computer_mut(node).host {
             host.handle(at, input);
         }
     }
@@ -228,19 +229,22 @@ impl<S: Machine> World<S> {
     }
 
     /// Checks and executes the outputs of a replica. Then the completions for its deleted predecessor arrive.
-    fn end_turn(&mut self, at: Time, node: NodeId, turn: Turn<S>) {
+    fn end_turn(&mut self, at: Time, node: NodeId, mut turn: Turn<S>) {
         if let Some(process) = self.process_mut(node)
             && process.call.is_none()
         {
             process.call = turn.task;
         }
 
+        let can_compact = self.take_side_outputs(node, &mut turn.outputs);
         self.judge_outputs(node, &turn.outputs);
         for job in turn.jobs {
             self.add_job(node, job);
         }
         self.carry_out_all(node, turn.outputs);
-        self.pass_log_notice(node);
+        if let Some(can) = can_compact {
+            self.push_shared(node, SharedTask::CanCompact(can));
+        }
 
         for input in take(&mut self.server_mut(node).late) {
             self.tell_for_absent_replica(at, node, input);
@@ -251,22 +255,19 @@ impl<S: Machine> World<S> {
 impl<S: Machine> Cluster<S> {
     /// Returns all groups; a cluster without hosts has one.
     pub(crate) fn groups(&self) -> impl Iterator<Item = GroupId> + use<S> {
-        (0..=self.others.len() as u64).map(GroupId)
+        self.world.setup.groups()
     }
 
-    /// Returns the worlds of all groups.
-    pub(crate) fn worlds(&self) -> impl Iterator<Item = &World<S>> {
-        [&self.world]
-            .into_iter()
-            .chain(&self.others)
-            .map(|world| &**world)
+    /// Returns a group, or with `None` the only one.
+    pub(crate) fn group(&self, group: Option<GroupId>) -> &Group<S> {
+        &self.world.group.all[group.map_or(0, place_of)]
     }
 
     /// Returns what all groups together have tested.
     pub(crate) fn coverage(&self) -> Coverage {
         let mut coverage = Coverage::default();
-        for world in self.worlds() {
-            coverage.merge(&world.judge.coverage());
+        for group in self.world.groups() {
+            coverage.merge(&group.judge.coverage());
         }
         coverage
     }
@@ -274,14 +275,14 @@ impl<S: Machine> Cluster<S> {
     /// Selects a group, and returns the one that was selected.
     #[inline]
     pub(crate) fn select(&mut self, group: GroupId) -> GroupId {
-        let before = self.world.group;
-        if let Some(other) = self.others.iter_mut().find(|other| other.group == group) {
+        let before = self.world.group.id;
+        // A packet can name a group that does not exist.
+        if group != before && place_of(group) < self.world.group.all.len() {
             // Remember the first group with a violation, so that it is still found while another one is selected.
             if self.world.violation().is_some() {
                 self.broken.get_or_insert(before);
             }
-            other.take_over(&mut self.world);
-            swap(other, &mut self.world);
+            self.world.group.place = place_of(group);
         }
         before
     }
@@ -317,9 +318,9 @@ impl<S: Machine> Cluster<S> {
         let mut groups = Groups::new(at, node, hosting.options, seed).expect("legal options");
         let mut listed = self.nodes();
         listed.retain(|host| Some(*host) != self.unlisted);
-        groups.restore_hosts(&self.rosters[place(node)], &listed);
+        groups.restore_hosts(&self.world.computer(node).roster, &listed);
         let uses_batches = seed.is_multiple_of(2);
-        self.world.hosts[place(node)] = Some(Host {
+        self.world.computer_mut(node).host = Some(Host {
             groups,
             store_requests: Vec::new(),
             log: None,
@@ -347,8 +348,11 @@ impl<S: Machine> Cluster<S> {
     /// result is the same as if that replica had come last.
     pub(super) fn drain_host(&mut self, node: NodeId) {
         let at = self.local(node);
-        let serves_ports = self.worlds().any(|world| world.port_work.is_awaited());
-        let Some(host) = &mut self.world.hosts[place(node)] else {
+        let serves_ports = self
+            .world
+            .groups()
+            .any(|group| group.port_work.is_awaited());
+        let Some(host) = &mut self.world.computer_mut(node).host else {
             return;
         };
         // A port needs the position of each reply, which lasts only until the replica's next turn. A batch can give a replica
@@ -360,7 +364,7 @@ impl<S: Machine> Cluster<S> {
         let store_requests = take(&mut host.store_requests);
         self.check_new_stores(node, &outputs);
 
-        let selected = self.world.group;
+        let selected = self.world.group.id;
         let mut round = Round::new(&outputs);
         for output in outputs.into_iter().chain(store_requests) {
             self.on_host_output(at, node, output, &mut round);
@@ -439,7 +443,7 @@ impl<S: Machine> Cluster<S> {
             GroupsOutput::AddressesChanged => {}
             GroupsOutput::RosterChanged => {
                 if let Some(groups) = self.world.host(node) {
-                    self.rosters[place(node)] = groups.roster().clone();
+                    self.world.computer_mut(node).roster = groups.roster().clone();
                 }
             }
             GroupsOutput::Discard { group, store } => round.discarded.push((group, store)),
@@ -482,7 +486,7 @@ impl<S: Machine> Cluster<S> {
     fn on_store_request(&mut self, node: NodeId, request: GroupsOutput<Watched<S>>) {
         let at = self.local(node);
         let is_put_off = self.draw(2) == 0;
-        if is_put_off && let Some(host) = &mut self.world.hosts[place(node)] {
+        if is_put_off && let Some(host) = &mut self.world.computer_mut(node).host {
             host.store_requests.push(request);
         } else if let GroupsOutput::CreateStore(identity) = request {
             self.select(identity.group);
@@ -500,13 +504,14 @@ impl<S: Machine> Cluster<S> {
         }
     }
 
-    /// Checks the number of snapshots that a host takes at the same time (G3).
+    /// Checks the number of snapshots that a host takes at the same time, and its events (G3).
     fn check_budgets(&mut self, node: NodeId) {
         let Some(hosting) = self.world.setup.hosting else {
             return;
         };
-        let processes = self.worlds().filter_map(|world| world.process(node));
-        let jobs = processes.flat_map(|process| &process.snapshots.jobs);
+        let servers = self.world.computer(node).servers.iter();
+        let processes = servers.filter_map(|server| server.process.as_ref());
+        let jobs = processes.flat_map(|process| process.snapshots.jobs());
         let taken = jobs
             .filter(|job| matches!(job, SnapshotJob::Take(..)))
             .count();
@@ -514,6 +519,23 @@ impl<S: Machine> Cluster<S> {
         let limit = hosting.options.snapshots_taken_max;
         if taken > limit as usize {
             let text = format!("takes {taken} snapshots at the same time, limit {limit}");
+            self.world.report(node, Invariant::BudgetsHold, text);
+        }
+
+        // A replica's events count from the end of its turn.
+        let host = self.world.host(node);
+        if host.is_none_or(|groups| groups.status().ready > 0) {
+            return;
+        }
+        let computer = self.world.computer(node);
+        let logs = self
+            .groups()
+            .filter_map(|group| computer.replica(group)?.event_log().ok());
+        let own_bytes = self.world.event_bytes_max;
+        let borrowed: usize = logs.map(|log| log.bytes().saturating_sub(own_bytes)).sum();
+        let limit = hosting.options.shared_event_bytes;
+        if borrowed > limit {
+            let text = format!("lends {borrowed} bytes for events, limit {limit}");
             self.world.report(node, Invariant::BudgetsHold, text);
         }
     }

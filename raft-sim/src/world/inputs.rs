@@ -1,5 +1,6 @@
 //! Inputs of a node: events, requests of clients, and reports of its transport. The checker sees each before the node does.
 
+use raft_core::engine::Engine;
 use raft_core::replica::{Replica, Serial, StateMachine};
 use raft_core::{Consistency, Event, Input, NodeId, RequestId, Span, Time};
 
@@ -20,28 +21,46 @@ impl<S: Machine> World<S> {
 
     /// Passes an input to a node. Its actions follow with the next drain.
     pub(crate) fn handle(&mut self, at: Time, node: NodeId, input: Input) {
-        let leases = self.setup.options.lease_promise > Span(0);
-        let is_tick = matches!(input, Input::Tick);
-        self.judge.given(node, at, &input);
+        self.group.judge.given(node, at, &input);
         self.note_ballot(node, &input);
+        if self.is_hosted() {
+            self.count_input(at, node);
+            self.handle_at_host(at, node, input);
+            self.check_token(at, node);
+        } else {
+            self.give_engine(at, node, |engine| engine.handle(Event { at, input }));
+        }
+    }
+
+    /// Passes any input to the engine of a server, if it runs.
+    pub(super) fn give_engine(
+        &mut self,
+        at: Time,
+        node: NodeId,
+        give: impl FnOnce(&mut Engine<Watched<S>>),
+    ) {
+        self.count_input(at, node);
+        if let Some(engine) = self.engine_mut(node) {
+            give(engine);
+        }
+        self.check_token(at, node);
+    }
+
+    fn count_input(&mut self, at: Time, node: NodeId) {
+        self.group.judge.reads_clock(node, at);
         if let Some(process) = self.process_mut(node) {
             process.inputs += 1;
             process.now = at;
         }
-        if self.is_hosted() {
-            self.handle_at_host(at, node, input);
-        } else if let Some(replica) = self.replica_mut(node) {
-            replica.handle(Event { at, input });
-        }
-        if leases
-            && let Some(token) = self
-                .replica(node)
-                .and_then(|replica| replica.leadership(at).token)
+    }
+
+    /// Checks a node that may act as the leader, if there are leases.
+    fn check_token(&mut self, at: Time, node: NodeId) {
+        if self.setup.options.lease_promise > Span(0)
+            && let Some(replica) = self.replica(node)
+            && let Some(token) = replica.leadership(at).token
         {
-            self.judge.acts(node, token);
-        }
-        if is_tick {
-            self.poll_helpers(at, node);
+            self.group.judge.acts(node, token);
         }
     }
 
@@ -54,20 +73,20 @@ impl<S: Machine> World<S> {
         };
         self.note(|| Happening::ask(node, op, text()));
         let tagged = Tagged::new(op, command);
-        self.requester.proposed(op, &tagged.encoded);
+        self.group.requester.proposed(op, &tagged.encoded);
         if let Some(replica) = self.given(node) {
             match serial {
                 Some(serial) => replica.propose_in(at, RequestId(op), serial, &tagged),
                 None => replica.propose(at, RequestId(op), &tagged),
             }
-            self.judge.proposed(op, node, now, tagged.command);
+            self.group.judge.proposed(op, node, now, tagged.command);
         }
     }
 
     pub(crate) fn query(&mut self, at: Time, node: NodeId, op: OpId, query: S::Query) {
         let now = self.now;
         self.note(|| Happening::query(node, op, &query));
-        self.requester.queried(op, &query);
+        self.group.requester.queried(op, &query);
         // With leases, every other query may be answered from one.
         let consistency = if self.setup.options.lease_promise > Span(0) && op.is_multiple_of(2) {
             Consistency::Lease
@@ -76,7 +95,7 @@ impl<S: Machine> World<S> {
         };
         if self.server(node).process.is_some() {
             let asked = (query.clone(), consistency);
-            self.judge.queried(op, node, now, asked);
+            self.group.judge.queried(op, node, now, asked);
         }
         if let Some(replica) = self.given(node) {
             replica.query_with(at, RequestId(op), consistency, query);
@@ -92,9 +111,9 @@ impl<S: Machine> World<S> {
         request
     }
 
-    pub(super) const fn next_order(&mut self) -> RequestId {
-        self.last_order += 1;
-        RequestId(self.last_order)
+    pub(super) fn next_order(&mut self) -> RequestId {
+        self.group.last_order += 1;
+        RequestId(self.group.last_order)
     }
 
     /// Reports a connection problem from a node's transport.

@@ -2,7 +2,7 @@
 //!
 //! Invariant: a machine has a store of the group exactly if its disk has files, or its shared log may have one.
 
-use std::mem::{replace, swap, take};
+use std::mem::replace;
 
 use raft_core::groups::{GroupsError, GroupsInput};
 use raft_core::replica::SnapshotDone;
@@ -10,10 +10,13 @@ use raft_core::wal::{Disk, Wal};
 use raft_core::{Configuration, GroupId, Identity, Input, Member, NodeId, RequestId, Time};
 
 use super::cluster::Cluster;
+use super::group::Group;
+use super::group::ORDERS;
 use super::host_requests::{HostRequest, order_of};
+use super::server::Server;
 use super::shared_log::Presence;
-use super::state::{ORDERS, World};
-use crate::base::disk::MemoryDisk;
+use super::state::World;
+use crate::disk::MemoryDisk;
 use crate::events::order::{AdminCommand, member};
 use crate::events::trace::Happening;
 use crate::judge::Invariant;
@@ -36,24 +39,20 @@ pub(super) const fn group_of_order(request: RequestId) -> GroupId {
 }
 
 impl<S: Machine> World<S> {
-    /// Takes what all groups share from the world that was selected before.
-    pub(super) fn take_over(&mut self, before: &mut Self) {
-        self.now = before.now;
-        self.counts = before.counts;
-        swap(&mut self.hosts, &mut before.hosts);
-        self.effects.died |= take(&mut before.effects.died);
-    }
-
     /// Whether a machine has a store of the group, or its shared log may have one.
     pub(crate) fn has_store(&self, node: NodeId) -> bool {
-        let server = self.server(node);
-        server.presence != Presence::Absent || !server.disk.names().is_empty()
+        self.server(node).has_store()
+    }
+
+    /// Whether a machine has a store of any group.
+    pub(crate) fn has_any_store(&self, node: NodeId) -> bool {
+        self.computer(node).servers.iter().any(Server::has_store)
     }
 
     /// Creates a blank store and inserts its replica, unless the disk refuses or has a store that does not open.
     pub(super) fn create_store(&mut self, at: Time, identity: Identity) {
         let node = identity.member.node;
-        if self.deleted.contains(&identity.member) {
+        if self.group.deleted.contains(&identity.member) {
             let text = "is asked for a store with the id of a deleted one".to_string();
             self.report(node, Invariant::DeletedStaysDeleted, text);
         }
@@ -83,7 +82,7 @@ impl<S: Machine> World<S> {
         let placeholder = member(node, 0);
         let former = server.member;
         if former != placeholder {
-            self.deleted.insert(former);
+            self.group.deleted.insert(former);
         }
         self.is_now(node, placeholder);
     }
@@ -100,6 +99,7 @@ impl<S: Machine> World<S> {
             (AdminCommand::Attach { node: host }, Some(id)) => {
                 let committed = self.status(node).map(|status| status.commit_index);
                 let since = self
+                    .group
                     .judge
                     .configured_at(node, committed.unwrap_or_default());
                 let request =
@@ -112,7 +112,7 @@ impl<S: Machine> World<S> {
             }
             _ => return false,
         };
-        self.orders.insert(request, (node, order, self.now));
+        self.group.orders.insert(request, (node, order, self.now));
         self.tell_host(at, node, input);
         true
     }
@@ -121,9 +121,9 @@ impl<S: Machine> World<S> {
     pub(super) fn end_order(&mut self, request: RequestId, result: Result<(), GroupsError>) {
         let request = order_of(request);
         self.check_result(request, result);
-        if let Some((node, order, _)) = self.orders.remove(&request) {
+        if let Some((node, order, _)) = self.group.orders.remove(&request) {
             if result.is_ok() {
-                self.carried_out = Some(request);
+                self.group.carried_out = Some(request);
             }
             self.note(|| Happening::remark(node, format!("{order}: {result:?}")));
         }
@@ -132,7 +132,7 @@ impl<S: Machine> World<S> {
     /// Asks a host to delete its replica. Returns whether it does. The work under way completes for the successor.
     fn delete(&mut self, at: Time, node: NodeId, deletion: Deletion) -> bool {
         let force = deletion == Deletion::Forced;
-        let group = self.group;
+        let group = self.group.id;
         let order = self.next_order();
         let find_replica = |world: &Self| world.host(node).and_then(|groups| groups.id(group));
         let Some(id) = find_replica(self) else {
@@ -155,7 +155,7 @@ impl<S: Machine> World<S> {
             return false;
         }
 
-        self.released.extend(released);
+        self.group.released.extend(released);
         let call = self
             .process_mut(node)
             .and_then(|process| process.call.take());
@@ -177,7 +177,7 @@ impl<S: Machine> Cluster<S> {
     /// Asks a host to create the selected group.
     pub(crate) fn create_group(&mut self, node: NodeId, hosts: Vec<NodeId>) {
         self.give(node, |world, at| {
-            let group = world.group;
+            let group = world.group.id;
             let request = world.next_order();
             let request = world.begin_request(node, request, HostRequest::Create(hosts.clone()));
             world.tell_host(
@@ -203,28 +203,26 @@ impl<S: Machine> Cluster<S> {
         for node in self.nodes() {
             self.world.discard_store(node);
         }
-        let mut new = World::of_group(self.world.setup.clone(), self.world.group);
-        new.take_over(&mut self.world);
-        let mut old = replace(&mut *self.world, new);
-
-        // Deleted stores must stay deleted, and requests may still be pending, so both outlast the group.
-        self.world.deleted = take(&mut old.deleted);
-        self.world.last_order = old.last_order;
-        self.world
-            .judge
-            .machines
-            .coverage
-            .merge(&old.judge.coverage());
-        self.world.host_requests = take(&mut old.host_requests);
         for node in self.nodes() {
-            self.world.server_mut(node).program = old.server(node).program;
-            self.share_space(node, old.server_mut(node).disk.free_bytes());
+            let new = Server::initial(&self.world.setup, node);
+            let mut old = replace(self.world.server_mut(node), new);
+            self.world.server_mut(node).program = old.program;
+            self.share_space(node, old.disk.free_bytes());
         }
+
+        let group = &mut *self.world.group;
+        let new = Group::new(&self.world.setup, group.id, group.hooks.clone());
+        let old = replace(group, new);
+        // Deleted stores must stay deleted, and requests may still be pending, so both outlast the group.
+        group.deleted = old.deleted;
+        group.last_order = old.last_order;
+        group.host_requests = old.host_requests;
+        group.judge.machines.coverage.merge(&old.judge.coverage());
         if old.horizon.get().is_some() {
-            self.world.defer_deadlines();
+            group.defer_deadlines();
         }
         if old.trace.is_some() {
-            self.world.start_trace();
+            group.start_trace();
         }
     }
 }

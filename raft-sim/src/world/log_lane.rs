@@ -1,18 +1,19 @@
 //! The log of a server: its creation and recovery, and the steps of the lane that writes it.
 
-use raft_core::wal::{DiskError, LaneEvent, RecoveryError, Wal};
+use raft_core::engine::LogResult;
+use raft_core::replica::ReplicaInput;
+use raft_core::wal::{Disk, DiskError, LaneEvent, RecoveryError, Wal};
 use raft_core::{
     ClusterId, Configuration, Entry, EntryId, GroupId, HardState, Identity, Index, Input, Member,
     NodeId, Payload, Persist, PersistId, Term, Time, Versions,
 };
 
+use super::log_thread::LogReport;
 use super::server::Owner;
-use super::server::Process;
 use super::state::World;
-use crate::base::disk::{DiskTraits, MemoryDisk};
+use crate::disk::{DiskTraits, MemoryDisk};
 use crate::events::trace::Happening;
 use crate::workload::machine::Machine;
-use raft_core::wal::Disk;
 
 /// Creates a store for a member of a cluster, or for a node without one.
 pub(super) fn create(
@@ -44,6 +45,16 @@ pub(super) fn refusing_once<T>(
     }
 }
 
+/// Returns the input of a node that stands for a report on the disk as a whole.
+const fn input_of_space(event: &LaneEvent) -> Option<Input> {
+    match event {
+        LaneEvent::Full(_) => Some(Input::StorageFull),
+        LaneEvent::Available => Some(Input::StorageAvailable),
+        LaneEvent::Failed(_) => Some(Input::StorageFailed),
+        LaneEvent::Input(_) | LaneEvent::RunningOut | LaneEvent::Warning(_) | _ => None,
+    }
+}
+
 impl<S: Machine> World<S> {
     /// Completes the log lane's present work, and starts the waiting work.
     pub(crate) fn lane(&mut self, at: Time, node: NodeId) {
@@ -52,65 +63,84 @@ impl<S: Machine> World<S> {
         let Some(process) = &mut server.process else {
             return;
         };
-        let done = process.lane_step(&server.disk);
-        if is_scaled && let Owner::Process(replica) = &mut process.owner {
-            replica.set_free_disk_bytes(server.disk.clone().free_bytes().unwrap_or(u64::MAX));
+        let reports = process.log.step(&server.disk);
+        if is_scaled && let Owner::Process(engine) = &mut process.owner {
+            let bytes = server.disk.clone().free_bytes().unwrap_or(u64::MAX);
+            (engine.replica_mut()).report(at, ReplicaInput::FreeDiskBytes(bytes));
         }
-        for event in done.events {
-            self.on_lane_event(at, node, event, done.is_real);
-        }
-        for (ticket, outcome) in done.read {
-            self.handle(at, node, Input::LogRead { ticket, outcome });
-        }
-        if done.has_failed {
-            self.on_log_input(at, node, Input::StorageFailed, false);
-        }
-    }
-
-    fn on_lane_event(&mut self, at: Time, node: NodeId, event: LaneEvent, is_real: bool) {
-        let needs = match event {
-            LaneEvent::Input(input) => return self.on_log_input(at, node, input, is_real),
-            LaneEvent::RunningOut => {
-                return self.given(node).map_or((), |replica| replica.make_room(at));
+        for report in reports {
+            if self.is_hosted() {
+                self.report_to_host(at, node, report);
+            } else {
+                self.report_to_engine(at, node, report);
             }
-            LaneEvent::Full(bytes) => Some(bytes),
-            LaneEvent::Available => None,
-            _ => unreachable!("the simulator does not handle this event"),
-        };
-        if let Some(process) = self.process_mut(node) {
-            let input = process.snapshots.backoff.log_needs(needs);
-            self.on_log_input(at, node, input, is_real);
         }
     }
 
-    /// Checks a report of either log, and passes it on. If the disk lied about a sync, the writes do not count as durable.
-    #[expect(clippy::wildcard_enum_match_arm, reason = "a log has few inputs")]
+    fn report_to_engine(&mut self, at: Time, node: NodeId, LogReport { done, is_real }: LogReport) {
+        match &done.result {
+            LogResult::Lane(LaneEvent::Input(input)) => self.check_log_input(node, input, is_real),
+            LogResult::Lane(event) => {
+                if let Some(input) = input_of_space(event) {
+                    self.check_log_input(node, &input, is_real);
+                }
+            }
+            LogResult::Formation(result) => self.note_record(node, result.is_ok()),
+            LogResult::Verdict(_) => {}
+        }
+        self.give_engine(at, node, |engine| engine.complete(at, done));
+    }
+
+    /// Passes on a result of a log that a replica of a host has for itself.
+    fn report_to_host(&mut self, at: Time, node: NodeId, LogReport { done, is_real }: LogReport) {
+        let LogResult::Lane(event) = done.result else {
+            unreachable!("a host stores no records with this log");
+        };
+        if let LaneEvent::Input(input) = event {
+            self.on_log_input(at, node, input, is_real);
+        } else if let Some(input) = input_of_space(&event) {
+            self.on_log_input(at, node, input, is_real);
+        } else if let LaneEvent::RunningOut = event
+            && let Some(replica) = self.given(node)
+        {
+            replica.complete(at, event);
+        }
+    }
+
+    /// Checks a report of a host's log, and passes it on.
     pub(super) fn on_log_input(&mut self, at: Time, node: NodeId, input: Input, is_real: bool) {
-        match input {
+        self.check_log_input(node, &input, is_real);
+        self.handle(at, node, input);
+    }
+
+    /// Checks a report of any log. If the disk lied about a sync, the writes do not count as durable.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "a log has few inputs")]
+    fn check_log_input(&mut self, node: NodeId, input: &Input, is_real: bool) {
+        match *input {
             Input::Persisted { id, .. } if is_real => {
                 self.settle_synced(node, id);
-                self.judge.synced(node, id);
-                let index = self.judge.durable_index(node);
+                self.group.judge.synced(node, id);
+                let index = self.group.judge.durable_index(node);
                 self.note(|| Happening::Durable { node, index });
             }
             Input::PersistedAhead { id, .. } if is_real => {
                 self.counts.ahead += 1;
-                self.judge.synced_ahead(node, id);
-                self.note(|| Happening::disk(node, &input));
+                self.group.judge.synced_ahead(node, id);
+                self.note(|| Happening::disk(node, input));
             }
             Input::Wiped { store } => self.is_now(node, Member { node, store }),
             Input::StorageFull | Input::StorageAvailable | Input::StorageFailed => {
                 self.counts.full += u64::from(matches!(input, Input::StorageFull));
-                self.note(|| Happening::disk(node, &input));
+                self.note(|| Happening::disk(node, input));
             }
             _ => {}
         }
-        self.handle(at, node, input);
     }
 
     /// Whether a node's log lane has work to do.
     pub(crate) fn lane_is_busy(&self, node: NodeId) -> bool {
-        self.process(node).is_some_and(Process::lane_is_busy)
+        self.process(node)
+            .is_some_and(|process| process.log.is_busy())
     }
 
     /// Writes entries with these terms to a new log.
@@ -142,6 +172,6 @@ impl<S: Machine> World<S> {
         };
         wal.append(&persist).expect("the disk has space");
         wal.sync().expect("the sync succeeds");
-        self.judge.written(node, &persist);
+        self.group.judge.written(node, &persist);
     }
 }

@@ -2,18 +2,18 @@
 //!
 //! Invariant: the checker learns of a new store or cluster before it has any effect.
 
-use raft_core::replica::{Admin, AdminStep, RequestError};
+use raft_core::engine::{AdminRequest, Introduction, Joiner, MemberRole};
+use raft_core::replica::RequestError;
 use raft_core::wal::{self, Wal};
 use raft_core::{
-    ChangeRefusal, ClusterId, Configuration, EntryId, Input, LogReadOutcome, Member, NodeId,
-    Outcome, Persist, PersistId, ReadLog, ReadTicket, Rejection, RequestId, SnapshotMark, Status,
+    Boot, ChangeRefusal, ClusterId, Configuration, EntryId, Identity, LogReadOutcome, Member,
+    NodeId, Outcome, Persist, PersistId, ReadLog, ReadTicket, Rejection, RequestId, SnapshotMark,
     Time,
 };
 
 use super::log_lane::create;
-use super::server::Owner;
 use super::state::World;
-use crate::base::disk::MemoryDisk;
+use crate::disk::MemoryDisk;
 use crate::events::order::{AdminCommand, member};
 use crate::events::trace::Happening;
 use crate::judge::Invariant;
@@ -46,22 +46,18 @@ impl<S: Machine> World<S> {
         }
         if let Some(status) = self.status(node) {
             let clusters = (status.identity.cluster, self.next_cluster(order));
-            self.orders.insert(request, (node, order, self.now));
+            self.group.orders.insert(request, (node, order, self.now));
             if let Some(joiner) = order.joins() {
-                self.alone.remove(&node);
+                self.group.alone.remove(&node);
                 self.introduce(node, joiner);
             }
             let members = |other| self.server(other).member;
-            match order.input(request, &members, next, clusters) {
-                Some(Input::ChangeMembership { change, .. })
-                    if matches!(order, AdminCommand::Attach { .. }) =>
-                {
-                    let (admin, status) = self.admin(node).expect("the node runs");
-                    let step = admin.attach(at, &status, request, change);
-                    self.take_step(at, node, request, step);
-                }
-                Some(input) => self.handle(at, node, input),
-                None => self.agree(at, node, request, order),
+            if let AdminCommand::Attach { node: joiner } = order {
+                self.attach(at, node, request, joiner);
+            } else if let Some(input) = order.input(request, &members, next, clusters) {
+                self.handle(at, node, input);
+            } else {
+                self.agree(at, node, request, order);
             }
             self.leaves(next);
         } else if order == AdminCommand::Reset {
@@ -78,7 +74,7 @@ impl<S: Machine> World<S> {
         let mut disk = server.disk.clone();
         let before = disk.image();
         disk.become_image(&MemoryDisk::new());
-        if self.last_order.is_multiple_of(2) && self.salvage(before, member).is_some() {
+        if self.group.last_order.is_multiple_of(2) && self.salvage(before, member).is_some() {
             self.counts.salvaged += 1;
             return;
         }
@@ -98,8 +94,8 @@ impl<S: Machine> World<S> {
         let (mut wal, restored) = Wal::recover(disk.image(), self.setup.wal_options).ok()?;
         let snapshot = restored.snapshot;
         let base = snapshot.as_ref().map_or(EntryId::ZERO, |meta| meta.id);
-        let is_ours = made.identity.cluster == self.cluster && made.last != EntryId::ZERO;
-        if made.damage.is_empty() || !is_ours || !self.judge.remembers(base.index) {
+        let is_ours = made.identity.cluster == self.group.cluster && made.last != EntryId::ZERO;
+        if made.damage.is_empty() || !is_ours || !self.group.judge.remembers(base.index) {
             return None;
         }
         let read = ReadLog {
@@ -127,7 +123,7 @@ impl<S: Machine> World<S> {
             identity: None,
             entries: entries.into(),
         };
-        self.judge.written(member.node, &persist);
+        self.group.judge.written(member.node, &persist);
         Some(())
     }
 
@@ -136,76 +132,63 @@ impl<S: Machine> World<S> {
         let server = self.server_mut(node);
         if server.member != member {
             server.member = member;
-            self.judge.replaced(member);
-            self.removed.remove(&node);
-            self.leaving.remove(&node);
+            self.group.judge.replaced(member);
+            self.group.removed.remove(&node);
+            self.group.leaving.remove(&node);
         }
     }
 
-    /// Continues with delayed failures of snapshots, and with attachments that wait.
-    pub(super) fn poll_helpers(&mut self, at: Time, node: NodeId) {
-        while let Some(process) = self.process_mut(node)
-            && let Owner::Process(replica) = &mut process.owner
-        {
-            process.snapshots.backoff.poll(replica, at);
-            let Some((request, step)) = process.admin.poll(at, &replica.status()) else {
-                return;
-            };
-            self.take_step(at, node, request, step);
+    /// Lets the engine of a node attach another one.
+    fn attach(&mut self, at: Time, node: NodeId, request: RequestId, joiner: NodeId) {
+        if let Some(process) = self.process_mut(node) {
+            process.joiners.push(joiner);
         }
+        let joiners = vec![Joiner {
+            node: joiner,
+            address: String::new(),
+            part: MemberRole::Voter,
+        }];
+        let expect = None;
+        let order = AdminRequest::Attach { joiners, expect };
+        self.give_engine(at, node, |engine| engine.admin(at, request, order));
     }
 
-    /// Continues after the node has ended a request of an operator.
-    pub(super) fn finished(
-        &mut self,
-        node: NodeId,
-        request: RequestId,
-        result: Result<Outcome, RequestError>,
-    ) {
-        if let Err(RequestError::Rejected(Rejection::Change(ChangeRefusal::NotCaughtUp(_)))) =
-            result
-        {
-            self.given_up = Some(request);
-        }
-        let Some(at) = self.process(node).map(|process| process.now) else {
+    /// Answers the question of an attachment at once, as the joiner would if it ran and were empty.
+    pub(super) fn answer_for_joiner(&mut self, node: NodeId, question: u64) {
+        let Some(process) = self.process_mut(node) else {
             return;
         };
-        let step = match self.admin(node) {
-            Some((admin, status)) => admin.finished(at, &status, request, result),
-            None => Some(AdminStep::Answer(result)),
+        let at = process.now;
+        let joiner = process.joiners.remove(0);
+        let introduction = Introduction {
+            identity: Identity {
+                group: self.group.id,
+                cluster: ClusterId::NONE,
+                member: self.server(joiner).member,
+            },
+            boot: Boot(0),
+            versions: self.versions_of(joiner),
         };
-        if let Some(step) = step {
-            self.take_step(at, node, request, step);
-        }
-    }
-
-    /// Returns the helper for attachments with the status of its node, unless a host has them.
-    fn admin(&mut self, node: NodeId) -> Option<(&mut Admin, Status<'_>)> {
-        let process = self.process_mut(node)?;
-        match &process.owner {
-            Owner::Process(replica) => Some((&mut process.admin, replica.status())),
-            Owner::Host(_) => None,
-        }
-    }
-
-    fn take_step(&mut self, at: Time, node: NodeId, request: RequestId, step: AdminStep) {
-        match step {
-            // Simulated nodes have no addresses.
-            AdminStep::Change(change) | AdminStep::Verify { change, .. } => {
-                self.handle(at, node, Input::ChangeMembership { request, change });
-            }
-            AdminStep::Answer(result) => self.ordered(request, result),
-        }
+        let answer = Ok((introduction, None));
+        self.give_engine(at, node, |engine| engine.answered(at, question, answer));
     }
 
     /// Records the outcome of a command.
-    fn ordered(&mut self, request: RequestId, outcome: Result<Outcome, RequestError>) {
-        let Some((node, order, _)) = self.orders.remove(&request) else {
+    pub(super) fn finished(&mut self, request: RequestId, outcome: Result<Outcome, RequestError>) {
+        if let Err(RequestError::Rejected(Rejection::Change(ChangeRefusal::NotCaughtUp(_)))) =
+            outcome
+        {
+            self.group.given_up = Some(request);
+        }
+        let Some((node, order, _)) = self.group.orders.remove(&request) else {
             let text = format!("command {request} has a second outcome: {outcome:?}");
-            return self.judge.report(None, Invariant::OutcomesInTime, text);
+            return self
+                .group
+                .judge
+                .report(None, Invariant::OutcomesInTime, text);
         };
         if outcome.is_ok() {
-            self.carried_out = Some(request);
+            self.group.carried_out = Some(request);
         }
         if matches!(outcome, Ok(Outcome::Alone { .. })) && self.is_leaving(node) {
             let text =
@@ -215,9 +198,9 @@ impl<S: Machine> World<S> {
         if let (AdminCommand::Attach { node: joiner }, Ok(Outcome::Changed(id))) = (order, outcome)
         {
             let joiner = self.server(joiner).member;
-            self.judge.check_attached(node, joiner, id);
+            self.group.judge.check_attached(node, joiner, id);
         }
         self.note(|| Happening::remark(node, order.told(&outcome)));
-        self.effects.ordered.push((request, order, outcome));
+        self.group.effects.ordered.push((request, order, outcome));
     }
 }

@@ -1,89 +1,105 @@
-//! Execution of a node's actions.
+//! Execution of a node's actions. `engine_outputs` has those that only a server has.
 //!
 //! Invariant: all actions of one drain are checked before any of them has an effect.
 
+use raft_core::engine::{LogJob, LogWork};
 use raft_core::replica::{Output, RequestError, SnapshotJob};
 use raft_core::wal::{LogTask, SharedTask};
 use raft_core::{
-    Action, Alert, ChangeRefusal, ClusterId, HaltReason, NodeId, Observation, Persist, ReadLog,
-    Rejection, RoleKind, Span,
+    Action, Alert, ChangeRefusal, ClusterId, Envelope, HaltReason, NodeId, Observation, Persist,
+    ReadLog, Rejection, RoleKind,
 };
 
-use super::state::{ORDERS, World};
-use super::status::replica_of;
-use crate::base::hash::mix;
+use super::forming::Sign;
+use super::group::ORDERS;
+use super::state::World;
 use crate::events::trace::Happening;
+use crate::hash::mix;
 use crate::judge::{Answer, Invariant};
 use crate::workload::machine::{Machine, OpId, Watched, place};
 
 impl<S: Machine> World<S> {
-    /// Checks and executes all pending actions of a node. A host drains its replicas itself.
-    pub(crate) fn drain(&mut self, node: NodeId) {
-        if self.is_hosted() {
-            return;
-        }
-        let mut outputs = core::mem::take(&mut self.outputs);
-        if let Some(replica) = self.replica_mut(node) {
-            replica.drain(&mut outputs);
-            if let Some(state) = replica.take_frozen() {
-                self.add_job(node, SnapshotJob::Hash(state));
-            }
-            self.judge_outputs(node, &outputs);
-            self.begin_call(node);
-        }
-        self.outputs = self.carry_out_all(node, outputs);
-    }
-
-    /// Executes checked actions until the process ends, and returns their memory.
-    pub(super) fn carry_out_all(
+    /// Handles the outputs of a replica on a host that no crash can interrupt, and leaves the others. Returns whether the
+    /// replica can compact its log, if that has changed.
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "`carry_out` names all outputs"
+    )]
+    pub(super) fn take_side_outputs(
         &mut self,
         node: NodeId,
-        mut outputs: Vec<Output<Watched<S>>>,
-    ) -> Vec<Output<Watched<S>>> {
+        outputs: &mut Vec<Output<Watched<S>>>,
+    ) -> Option<bool> {
+        let is_side_output = |output: &mut Output<_>| {
+            matches!(
+                output,
+                Output::Job(SnapshotJob::Hash(_) | SnapshotJob::StoreVerdict(..))
+                    | Output::Call(_)
+                    | Output::CanCompact(_)
+                    | Output::Exported(_)
+                    | Output::Notice(_)
+            )
+        };
+        let mut can_compact = None;
+        for output in outputs.extract_if(.., is_side_output) {
+            match output {
+                Output::Job(job) => self.add_job(node, job),
+                Output::Call(task) => {
+                    if let Some(process) = self.process_mut(node) {
+                        process.call = Some(task);
+                    }
+                }
+                Output::CanCompact(can) => can_compact = Some(can),
+                _ => {}
+            }
+        }
+        can_compact
+    }
+
+    /// Executes the checked actions of a replica on a host, until the process ends.
+    pub(super) fn carry_out_all(&mut self, node: NodeId, mut outputs: Vec<Output<Watched<S>>>) {
         match self.process_mut(node) {
             Some(process) => process.inputs = 0,
             None => outputs.clear(),
         }
-        for output in outputs.drain(..) {
+        for output in outputs {
             if self.is_time_to_die(node) {
                 break;
             }
             // Messages are large and by far the most frequent outputs, so they are handled here without being moved.
             if let Output::Action(Action::Send(envelope)) = output {
-                self.judge.sending(node, &envelope);
-                self.counts.sent += 1;
-                self.server_mut(node).sent += 1;
-                self.effects.sent.push(envelope);
-            } else if let Some((request, receipt)) = self.take_receipt(&output) {
-                self.end_work(node, request, receipt, output);
+                self.count_message(node, &envelope);
+                self.group.effects.sent.push(envelope);
             } else if !self.carry_out(node, output) {
                 break;
             }
         }
-        if self.setup.compare_interval > Span(0) {
-            self.store_verdict(node);
-        }
         self.serve_due();
-        outputs
+    }
+
+    pub(super) fn count_message(&mut self, node: NodeId, envelope: &Envelope) {
+        self.group.judge.sending(node, envelope);
+        self.counts.sent += 1;
+        self.server_mut(node).sent += 1;
     }
 
     pub(super) fn judge_outputs(&mut self, node: NodeId, outputs: &[Output<Watched<S>>]) {
         let place = place(node);
-        let Some(process) = &self.servers[place].process else {
-            return;
-        };
-        let Some(replica) = replica_of(process, self.hosts[place].as_ref()) else {
+        let group = &mut *self.group;
+        let computer = &self.computers[place];
+        let process = &computer.server(group.id).process;
+        let (Some(process), Some(replica)) = (process, computer.replica(group.id)) else {
             return;
         };
         let status = replica.status();
-        let judge = &mut self.judge;
-        let mut leaving = self.leaving.get_mut(&node);
+        let judge = &mut group.judge;
+        let mut leaving = group.leaving.get_mut(&node);
         let cluster = status.identity.cluster;
-        if self.cluster == ClusterId::NONE {
-            // Hosts choose the id of a new cluster.
-            self.cluster = cluster;
+        if group.cluster == ClusterId::NONE && leaving.is_none() {
+            // Hosts and formations choose the id of a new cluster.
+            group.cluster = cluster;
         }
-        if cluster != ClusterId::NONE && cluster != self.cluster && leaving.is_none() {
+        if cluster != ClusterId::NONE && cluster != group.cluster && leaving.is_none() {
             judge.estrange(node);
         }
         // A change of leadership must be known before the leader's writes are checked.
@@ -123,13 +139,13 @@ impl<S: Machine> World<S> {
             judge.observe(node, &status, process.inputs, actions.count());
         }
         let indexes = status.commit_index.0 << 32 | status.last.index.0;
-        self.effects.state = mix(status.term.0, indexes);
+        group.effects.state = mix(status.term.0, indexes);
         if !replica.is_calling() {
             for execution in replica.unchecked_machine().executions.take() {
                 judge.executed(node, &execution);
             }
         }
-        if let Some(trace) = &mut self.trace {
+        if let Some(trace) = &mut group.trace {
             trace.observe(self.now, node, &status);
             self.note_applied();
         }
@@ -137,65 +153,66 @@ impl<S: Machine> World<S> {
     }
 
     /// Executes one action. Returns false if the process ended.
-    fn carry_out(&mut self, node: NodeId, output: Output<Watched<S>>) -> bool {
+    pub(super) fn carry_out(&mut self, node: NodeId, output: Output<Watched<S>>) -> bool {
+        if let Some((request, receipt)) = self.take_receipt(&output) {
+            self.end_work(node, request, receipt, output);
+            return true;
+        }
         match output {
             Output::Reply { request, result } if request.0 > ORDERS => {
                 let refused = result.err().unwrap_or(RequestError::Unknown);
-                self.finished(node, request, Err(refused));
+                self.finished(request, Err(refused));
             }
             Output::Reply { request, result } => self.answer(node, request.0, result),
-            Output::Done { request, outcome } => self.finished(node, request, Ok(outcome)),
+            Output::Done { request, outcome } => self.finished(request, Ok(outcome)),
             Output::Registered { request, session } => {
                 // A session ID from another cluster could belong to a different client here.
-                if !self.judge.is_stranger(node) {
-                    self.effects.registered.push((request.0, session));
+                if !self.group.judge.is_stranger(node) {
+                    self.group.effects.registered.push((request.0, session));
                 }
             }
-            Output::Action(Action::Persist(persist)) => self.persist(node, persist),
+            Output::Action(Action::Persist(persist)) => {
+                self.note_write(node, &persist);
+                self.push_at_host(node, SharedTask::Persist(persist));
+            }
             Output::Action(Action::ReadLog(request)) => {
                 self.check_read(node, &request);
-                if self.shared_options().is_some() {
-                    self.push_shared(node, SharedTask::Read(request));
-                } else if let Some(process) = self.process_mut(node) {
-                    process.reads.push_back(request);
-                }
+                self.push_at_host(node, SharedTask::Read(request));
             }
             Output::Action(Action::Observed(observation)) => self.observed(node, &observation),
             Output::Action(Action::Alert(alert)) => {
                 self.counts.alerts += 1;
                 if let Alert::Removed { .. } = alert {
-                    self.removed.insert(node);
+                    self.group.removed.insert(node);
                 }
                 let differs = matches!(alert, Alert::StatesDiffer { .. });
                 self.counts.differences += u64::from(differs);
                 self.note(|| Happening::alert(node, &alert));
                 // Keep a limited number of alerts. The counter has the total.
-                if self.alerts.len() < 1_000 {
-                    self.alerts.push((node, alert));
+                if self.group.alerts.len() < 1_000 {
+                    self.group.alerts.push((node, alert));
                 }
             }
             Output::Action(Action::Halt(reason)) => {
                 self.halt(node, reason);
                 return false;
             }
-            Output::Snapshot { request, result } => self.effects.snapshots.push((request, result)),
-            Output::Action(Action::CompactLog(log)) => self.lane_push(node, LogTask::Compact(log)),
-            Output::Action(Action::Wipe { store }) => self.lane_push(node, LogTask::Wipe(store)),
+            Output::Snapshot { request, result } => {
+                self.group.effects.snapshots.push((request, result))
+            }
+            Output::Action(Action::CompactLog(log)) => {
+                self.push_at_host(node, SharedTask::Compact(log))
+            }
             Output::Action(_) => unreachable!("the simulator does not handle this action"),
-            output @ (Output::TakeSnapshot { .. }
-            | Output::RestoreSnapshot { .. }
-            | Output::ReadChunk(_)
-            | Output::BeginReceive { .. }
-            | Output::WriteChunk { .. }
-            | Output::FinishReceive { .. }
-            | Output::RetainSnapshots { .. }) => {
-                self.add_job(node, output.into_snapshot_job().expect("a snapshot job"));
+            Output::Job(job) => self.add_job(node, job),
+            Output::Call(_) | Output::CanCompact(_) | Output::Exported(_) | Output::Notice(_) => {
+                unreachable!("`take_side_outputs` has taken these")
             }
         }
         true
     }
 
-    fn is_time_to_die(&mut self, node: NodeId) -> bool {
+    pub(super) fn is_time_to_die(&mut self, node: NodeId) -> bool {
         let Some(death) = &mut self.server_mut(node).death else {
             return false;
         };
@@ -213,45 +230,52 @@ impl<S: Machine> World<S> {
     }
 
     fn answer(&mut self, node: NodeId, op: OpId, result: Answer<S>) {
-        self.judge.answered(node, op, &result);
+        self.group.judge.answered(node, op, &result);
         if let Ok(witnessed) = &result {
             self.subscribe(node, op, witnessed.at);
         }
         self.note(|| Happening::answer(node, op, &result));
         let result = result.map(|witnessed| witnessed.reply);
         if let Ok(reply) = &result {
-            self.requester.answered(op, reply);
+            self.group.requester.answered(op, reply);
         }
-        self.effects.replies.push((op, result));
+        self.group.effects.replies.push((op, result));
     }
 
-    fn persist(&mut self, node: NodeId, persist: Persist) {
-        self.check_alone(node, &persist);
-        self.note(|| Happening::log(node, &persist));
-        self.note_agreements(node, &persist);
-        self.lane_push(node, LogTask::Persist(persist));
+    pub(super) fn note_write(&mut self, node: NodeId, persist: &Persist) {
+        self.check_alone(node, persist);
+        self.note(|| Happening::log(node, persist));
+        self.note_agreements(node, persist);
     }
 
-    fn lane_push(&mut self, node: NodeId, task: LogTask) {
+    /// Passes a task of a replica on a host to the shared log, or to its own.
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "the others need a shared log"
+    )]
+    fn push_at_host(&mut self, node: NodeId, task: SharedTask) {
         if self.shared_options().is_some() {
-            let task = match task {
-                LogTask::Persist(persist) => SharedTask::Persist(persist),
-                LogTask::Compact(log) => SharedTask::Compact(log),
-                LogTask::Wipe(_) => unreachable!("a host deletes stores, and empties none"),
-            };
-            self.push_shared(node, task);
-        } else if let Some(process) = self.process_mut(node) {
-            process.lane_push(task);
+            return self.push_shared(node, task);
+        }
+        let work = match task {
+            SharedTask::Persist(persist) => LogTask::Persist(persist).into(),
+            SharedTask::Compact(log) => LogTask::Compact(log).into(),
+            SharedTask::Read(read) => LogWork::Read(read),
+            _ => unreachable!("a replica has no such action"),
+        };
+        if let Some(process) = self.process_mut(node) {
+            process.log.push(LogJob::unnumbered(work));
         }
     }
 
     /// Checks that a node reads only durable entries. Beyond them, its disk may have replaced ones.
-    fn check_read(&mut self, node: NodeId, read: &ReadLog) {
+    pub(super) fn check_read(&mut self, node: NodeId, read: &ReadLog) {
         let durable = self.status(node).map(|status| status.durable);
         if let Some(durable) = durable.filter(|durable| read.to > *durable) {
             let last = read.to;
             let text = format!("it reads its log up to {last}, but only {durable} is durable");
-            self.judge
+            self.group
+                .judge
                 .report(Some(node), Invariant::CountedIsDurable, text);
         }
     }
@@ -261,14 +285,14 @@ impl<S: Machine> World<S> {
             self.counts.elections += u64::from(role == RoleKind::Leader);
             self.note(|| Happening::Role { node, role, term });
         } else if let Observation::Configuration { id, configuration } = observation
-            && let Some(process) = self.process_mut(node)
+            && !self.is_leaving(node)
         {
-            process.admin.configured(*id, configuration);
+            self.sign(node, || Sign::Configured(*id, configuration.clone()));
         }
     }
 
     pub(super) fn halt(&mut self, node: NodeId, reason: HaltReason) {
-        if self.judge.machines.is_thorough
+        if self.group.judge.machines.is_thorough
             && let Some(failure) = self
                 .replica(node)
                 .and_then(|replica| replica.machine_failure())

@@ -12,7 +12,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use raft_core::collections::IdMap;
 use raft_core::replica::SessionId;
 use raft_core::wal::RecoveryError;
-use raft_core::{Envelope, Extension, Input, NodeId, Time};
+use raft_core::{Envelope, Input, NodeId, Time};
 
 use super::setup::Setup;
 use super::state::World;
@@ -31,11 +31,11 @@ pub(crate) type Ask<'a, S> =
 
 /// Result of a schedule.
 #[derive(Clone, Debug)]
-pub struct Play {
+pub(crate) struct Play {
     /// Violated invariant.
-    pub violation: Option<Violation>,
+    pub(crate) violation: Option<Violation>,
     /// All events, if requested.
-    pub trace: Trace,
+    pub(crate) trace: Trace,
 }
 
 /// Plays a schedule from which lines were removed. A message that is not sent any more is replaced by the latest
@@ -75,7 +75,7 @@ pub(crate) fn play<S: Machine>(
 ) -> World<S> {
     let mut player = Player::new(setup);
     if trace {
-        player.world.start_trace();
+        player.world.group.start_trace();
     }
     player.watch(|player| {
         for line in lines {
@@ -89,10 +89,10 @@ pub(crate) fn play<S: Machine>(
 }
 
 impl Play {
-    pub(crate) fn of<S: Machine>(world: World<S>) -> Self {
+    pub(crate) fn of<S: Machine>(mut world: World<S>) -> Self {
         Self {
             violation: world.violation().cloned(),
-            trace: world.trace.unwrap_or_default(),
+            trace: world.group.trace.take().unwrap_or_default(),
         }
     }
 }
@@ -106,7 +106,7 @@ pub(crate) struct Player<S: Machine> {
     /// Latest message of each kind on each link.
     newest: BTreeMap<(NodeId, NodeId, &'static str), Sent>,
     /// The messages of extensions that were sent, in order.
-    pub(crate) carriers: VecDeque<Sent>,
+    pub(crate) extensions: VecDeque<Sent>,
     clocks: Vec<Time>,
     harmed: BTreeSet<NodeId>,
     /// Registered sessions, by the id of the request that registered each.
@@ -121,7 +121,7 @@ impl<S: Machine> Player<S> {
             world: World::new(setup),
             pool: BTreeMap::new(),
             newest: BTreeMap::new(),
-            carriers: VecDeque::new(),
+            extensions: VecDeque::new(),
             clocks: vec![Time(1); nodes],
             harmed: BTreeSet::new(),
             sessions: IdMap::new(),
@@ -161,7 +161,7 @@ impl<S: Machine> Player<S> {
         if let Step::Deliver { message } = step {
             self.deliver(message, at);
         } else if let Step::Request { op, .. } = step {
-            match request(*op, &*world.requester) {
+            match request(*op, &*world.group.requester) {
                 Some(Request::Command(command)) => world.propose(at, node, *op, (command, None)),
                 Some(Request::Query(query)) => world.query(at, node, *op, query),
                 None => {}
@@ -169,8 +169,8 @@ impl<S: Machine> Player<S> {
         } else if let Step::InSession { op, repeat, .. } = step {
             let session = self.sessions.get(&repeat.registers);
             let first = repeat.command;
-            let again = world.requester.request(first);
-            let command = again.or_else(|| request(first, &*world.requester));
+            let again = world.group.requester.request(first);
+            let command = again.or_else(|| request(first, &*world.group.requester));
             let command = command.and_then(Request::command);
             if let (Some(session), Some(command)) = (session, command) {
                 world.propose(at, node, *op, (command, Some(repeat.serial(*session))));
@@ -227,18 +227,18 @@ impl<S: Machine> Player<S> {
     }
 
     fn collect(&mut self) {
-        for envelope in self.world.effects.sent.drain(..) {
+        for envelope in self.world.group.effects.sent.drain(..) {
             let mut sent = named(&envelope);
             let kind = message_name(&envelope.body);
-            let is_carrier = Extension::of(&envelope.body).is_some();
+            let is_extension = matches!(kind, "AskReadiness" | "Readiness");
             let alike = self.pool.entry(sent.key()).or_default();
             alike.push(envelope);
             sent.nth = u32::try_from(alike.len()).unwrap_or(u32::MAX);
-            self.carriers.extend(is_carrier.then(|| sent.clone()));
+            self.extensions.extend(is_extension.then(|| sent.clone()));
             self.newest.insert((sent.from, sent.to, kind), sent);
         }
-        let registered = self.world.effects.registered.drain(..);
+        let registered = self.world.group.effects.registered.drain(..);
         self.sessions.extend(registered);
-        self.world.effects.clear_answers();
+        self.world.group.effects.clear_answers();
     }
 }

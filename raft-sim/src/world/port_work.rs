@@ -6,12 +6,12 @@ use std::collections::BTreeMap;
 
 use raft_core::remote::{Failure, Receipt, Response, Work};
 use raft_core::replica::{Output, Replica};
-use raft_core::{ClusterId, GroupId, NodeId, RequestId};
+use raft_core::{GroupId, NodeId, RequestId};
 
 use super::cluster::Cluster;
+use super::server::Server;
 use super::state::World;
-use super::status::replica_of;
-use crate::workload::machine::{Machine, Watched, Witnessed, place};
+use crate::workload::machine::{Machine, Watched, Witnessed};
 
 /// Work is numbered from here on: above the requests of clients, and below padded commands.
 const FIRST_REQUEST: u64 = 1 << 60;
@@ -49,11 +49,6 @@ impl<R> Default for PortWork<R> {
 }
 
 impl<S: Machine> World<S> {
-    /// Returns the cluster that is checked.
-    pub(crate) const fn cluster_id(&self) -> ClusterId {
-        self.cluster
-    }
-
     /// Removes the receipt of the work that an output ends, if it ends any.
     #[inline]
     pub(super) fn take_receipt(
@@ -67,7 +62,7 @@ impl<S: Machine> World<S> {
         else {
             return None;
         };
-        self.port_work.receipts.remove_entry(request)
+        self.group.port_work.receipts.remove_entry(request)
     }
 
     pub(super) fn end_work(
@@ -89,7 +84,7 @@ impl<S: Machine> World<S> {
             && let Some(replica) = self.replica(node)
         {
             let response = receipt.respond(process.now, replica, output);
-            self.port_work.done.push(WorkDone {
+            self.group.port_work.done.push(WorkDone {
                 node,
                 request,
                 failure,
@@ -100,10 +95,18 @@ impl<S: Machine> World<S> {
 }
 
 impl<S: Machine> Cluster<S> {
-    /// Returns the world of a group, or with `None` the only one. It has its replicas only while it is selected.
-    pub(crate) fn world_of(&self, group: Option<GroupId>) -> Option<&World<S>> {
-        self.worlds()
-            .find(|world| group.is_none_or(|group| world.group == group))
+    /// Whether a machine has a store of a group, which need not be the selected one.
+    pub(crate) fn has_store_in(&self, group: Option<GroupId>, node: NodeId) -> bool {
+        self.server_in(group, node).has_store()
+    }
+
+    pub(crate) fn runs_old_program_in(&self, group: Option<GroupId>, node: NodeId) -> bool {
+        self.server_in(group, node)
+            .runs_old_program(&self.world.setup)
+    }
+
+    fn server_in(&self, group: Option<GroupId>, node: NodeId) -> &Server<S> {
+        self.world.computer(node).server(self.group(group).id)
     }
 
     /// Returns a running replica of any group.
@@ -112,10 +115,7 @@ impl<S: Machine> Cluster<S> {
         group: Option<GroupId>,
         node: NodeId,
     ) -> Option<&Replica<Watched<S>>> {
-        replica_of(
-            self.world_of(group)?.process(node)?,
-            self.world.hosts[place(node)].as_ref(),
-        )
+        self.world.computer(node).replica(self.group(group).id)
     }
 
     /// Gives work to a running replica of the selected group. Returns its request there, or its response if it needs none.
@@ -125,11 +125,11 @@ impl<S: Machine> Cluster<S> {
         work: Work<S::Query>,
     ) -> Result<RequestId, Response<Witnessed<S::Reply>>> {
         self.give(node, |world, at| {
-            world.port_work.submitted += 1;
-            let request = RequestId(FIRST_REQUEST + world.port_work.submitted);
+            world.group.port_work.submitted += 1;
+            let request = RequestId(FIRST_REQUEST + world.group.port_work.submitted);
             world.process_mut(node).expect("the replica runs").now = at;
             let receipt = work.submit(at, request, world.given(node).expect("the replica runs"))?;
-            world.port_work.receipts.insert(request, receipt);
+            world.group.port_work.receipts.insert(request, receipt);
             Ok(request)
         })
     }

@@ -47,7 +47,7 @@ impl<S: Machine> Cluster<S> {
             let removes = matches!(procedure, Procedure::Remove(groups) if groups.contains(&group));
             self.in_group(group, |cluster| {
                 let world = &mut cluster.world;
-                world.is_removed |= removes;
+                world.group.is_removed |= removes;
                 world.note(|| Happening::remark(node, format!("runs {procedure:?}")));
                 request =
                     world.begin_request(node, order, HostRequest::Procedure { hosts, removes });
@@ -91,13 +91,13 @@ impl<S: Machine> World<S> {
     /// Records that the group has to do without the store that a procedure deletes, and checks that it can (G7).
     fn release(&mut self, node: NodeId) {
         // The removal of a group deletes its voters, too.
-        if self.is_removed {
+        if self.group.is_removed {
             return;
         }
 
         let member = self.server(node).member;
-        self.released.insert(member);
-        let mut committed = self.judge.committed_configurations();
+        self.group.released.insert(member);
+        let mut committed = self.group.judge.committed_configurations();
         if let Some((index, latest)) = committed.pop_last()
             && latest.is_voter(member)
         {

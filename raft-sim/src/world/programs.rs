@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 
 use raft_core::collections::VecMap;
+use raft_core::replica::ReplicaInput;
 use raft_core::{
     Body, Index, Input, NodeId, Payload, Persist, RequestId, RoleKind, Term, Time, Versions,
 };
@@ -20,7 +21,7 @@ const HOLDING_NODE: NodeId = NodeId(2);
 
 /// The program on a server.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Program {
+pub(crate) struct Installation {
     /// The latest version of commands that it knows; `None` if the state machine decides that.
     pub(crate) version: Option<u32>,
     /// The time of its installation.
@@ -53,13 +54,13 @@ impl<S: Machine> World<S> {
             },
         );
         let since = self.now;
-        let may_hold = self.has_versions && self.setup.agrees_unasked && node == HOLDING_NODE;
+        let may_hold = self.group.has_versions && self.setup.agrees_unasked && node == HOLDING_NODE;
         let server = self.server_mut(node);
         server.halted = None;
         let version = Some(version);
         // The hold comes with an upgrade, and the next installation ends it.
         let holds_versions = may_hold && version > server.program.version;
-        server.program = Program {
+        server.program = Installation {
             version,
             since,
             holds_versions,
@@ -67,8 +68,7 @@ impl<S: Machine> World<S> {
     }
 
     pub(crate) fn runs_old_program(&self, node: NodeId) -> bool {
-        self.setup.old_version.is_some()
-            && self.server(node).program.version == self.setup.old_version
+        self.server(node).runs_old_program(&self.setup)
     }
 
     /// Asks for an agreement on a version, like an operator.
@@ -86,28 +86,30 @@ impl<S: Machine> World<S> {
         }
     }
 
+    /// Returns the versions that the program on a server knows.
+    pub(super) fn versions_of(&self, node: NodeId) -> Versions {
+        let installed = self.server(node).program.version;
+        let version =
+            installed.filter(|_| self.setup.old_version.is_none() || self.runs_old_program(node));
+        Versions::of_program(version.unwrap_or_else(|| self.group.hooks.fresh().commands_version()))
+    }
+
     /// Tells a node which versions the program of a new member knows.
     pub(super) fn introduce(&mut self, node: NodeId, joiner: NodeId) {
-        let server = self.server(joiner);
-        let version = server
-            .program
-            .version
-            .filter(|_| self.setup.old_version.is_none() || self.runs_old_program(joiner));
-        let version = version.unwrap_or_else(|| self.setup.hooks.fresh().commands_version());
-        let member = server.member;
+        let input = ReplicaInput::Introduced(self.server(joiner).member, self.versions_of(joiner));
         if let Some(replica) = self.given(node) {
-            replica.introduce(member, Versions::of_program(version));
+            replica.report(Time(0), input);
         }
     }
 
     /// Records a reply to a candidate of a new cluster, before the candidate handles it. Hosts are
     /// left out: they know the versions of each other without a vote.
     pub(super) fn note_ballot(&mut self, node: NodeId, input: &Input) {
-        if self.judge.commit_index() > Index(0) || self.is_hosted() {
+        if self.group.judge.commit_index() > Index(0) || self.is_hosted() {
             return;
         }
         let role = self.status(node).map(|status| status.role);
-        let ballots = self.founding.ballots.get_or_default(node);
+        let ballots = self.group.founding.ballots.get_or_default(node);
         if role == Some(RoleKind::Follower) {
             // The answers end with their campaign.
             ballots.clear();
@@ -128,12 +130,12 @@ impl<S: Machine> World<S> {
         let mut unheard = Vec::new();
         // Any later agreement needs the answers of all members.
         if index == Index(1)
-            && let Some(ballots) = self.founding.ballots.get(&node)
+            && let Some(ballots) = self.group.founding.ballots.get(&node)
         {
             unheard.extend(leader.configuration.voters.iter().map(|voter| voter.node));
             unheard.retain(|voter| *voter != node && !ballots.contains(&(leader.term, *voter)));
         }
-        self.founding.unheard.insert(version, unheard);
+        self.group.founding.unheard.insert(version, unheard);
     }
 
     /// Records the agreements that a node writes to its log.
@@ -142,7 +144,9 @@ impl<S: Machine> World<S> {
             if let Payload::Command(command) = &entry.payload
                 && let Some(versions) = Versions::of_command(command)
             {
-                self.agreements.get_or_insert(versions.commands, self.now);
+                self.group
+                    .agreements
+                    .get_or_insert(versions.commands, self.now);
                 self.note_unheard_founders(node, entry.id.index, versions.commands);
             }
         }
@@ -156,9 +160,9 @@ impl<S: Machine> World<S> {
         // The leader relies on answers of the last two election timeouts. Clocks differ, and answers take time.
         let notice = self.setup.options.election_timeout.0 * 10;
         let known = program.version.is_some_and(|version| version >= agreed);
-        let written = self.agreements.get(&agreed);
+        let written = self.group.agreements.get(&agreed);
         let is_late = written.is_some_and(|written| program.since.0 + notice >= written.0);
-        let unheard = self.founding.unheard.get(&agreed);
+        let unheard = self.group.founding.unheard.get(&agreed);
         let is_unheard_founder = unheard.is_some_and(|unheard| unheard.contains(&node));
         !known && (is_late || is_unheard_founder)
     }
@@ -176,9 +180,9 @@ impl<S: Machine> World<S> {
             return;
         }
         let applied = replica.status().last_applied;
-        let found = replica.agreed_version();
+        let found = replica.agreed_versions().commands;
         let machine = replica.unchecked_machine().agreed;
-        let Some(expected) = self.judge.agreed_at(node, applied) else {
+        let Some(expected) = self.group.judge.agreed_at(node, applied) else {
             return;
         };
         if found != expected || machine != expected {
@@ -230,6 +234,9 @@ mod tests {
         let reason = cluster.halted(old);
         assert!(matches!(reason, Some(HaltReason::ProgramOutdated { .. })));
         assert!(cluster.world.is_outdated_by_operator(old, 1));
-        assert_eq!(cluster.world.founding.unheard.get(&1), Some(&vec![old]));
+        assert_eq!(
+            cluster.world.group.founding.unheard.get(&1),
+            Some(&vec![old])
+        );
     }
 }

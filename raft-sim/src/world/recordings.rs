@@ -20,13 +20,13 @@ impl<S: Machine> World<S> {
     /// Keeps the recording of a process that is about to end.
     pub(super) fn keep_recording(&mut self, node: NodeId, why: &str) {
         if let Some(recording) = self.saved(node, why) {
-            self.recordings.ended.push((node, recording));
+            self.group.recordings.ended.push((node, recording));
         }
     }
 
     /// Returns the recording of each process in the order of their ends, and then those of the running ones.
     pub(crate) fn take_recordings(&mut self) -> Vec<(NodeId, Bytes)> {
-        let mut all = take(&mut self.recordings.ended);
+        let mut all = take(&mut self.group.recordings.ended);
         let saved = |node| Some((node, self.saved(node, "the run ended")?));
         all.extend(self.nodes().filter_map(saved));
         all
@@ -34,6 +34,7 @@ impl<S: Machine> World<S> {
 
     fn saved(&self, node: NodeId, why: &str) -> Option<Bytes> {
         let occasion = Occasion::new(why, Time(0), 0);
-        Some(self.replica(node)?.recording(&occasion)?.concat().into())
+        let (_, pieces) = self.replica(node)?.recording(&occasion, Time(0))?;
+        Some(pieces.concat().into())
     }
 }

@@ -1,6 +1,7 @@
 //! Requests of clients and operators to a cluster, and their outcomes.
 
 use raft_core::replica::{RequestError, SnapshotRefusal};
+use raft_core::wal::LaneEvent;
 use raft_core::{EntryId, Input, NodeId, Outcome, RequestId, Time};
 
 use super::cluster::Cluster;
@@ -63,7 +64,7 @@ impl<S: Machine> Cluster<S> {
     pub(crate) fn make_room(&mut self, node: NodeId) {
         self.give(node, |world, at| {
             if let Some(replica) = world.given(node) {
-                replica.make_room(at);
+                replica.complete(at, LaneEvent::RunningOut);
             }
         });
     }

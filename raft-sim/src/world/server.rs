@@ -1,27 +1,25 @@
-//! A simulated server: a disk, and a process while it runs.
+//! A simulated server, or a host's part in one group: a disk, and a process while it runs.
 //!
-//! The log lane stands for the thread that owns the log in production. Both leave all decisions to a [`LogLane`].
-//!
-//! Invariant: the log lane syncs its writes before it starts new ones.
+//! The process of a server runs an [`Engine`], as in production. A host runs its replicas itself.
 
-use std::collections::VecDeque;
-use std::mem::take;
-
+use raft_core::engine::Engine;
 use raft_core::groups::{GroupsInput, ReplicaId};
-use raft_core::replica::{Admin, Replica, Task};
-use raft_core::wal::{DiskError, LaneEvent, LogLane, LogTask, Wal};
-use raft_core::{
-    Boot, EntryId, HaltReason, Index, LogReadOutcome, Member, ReadLog, ReadTicket, Time,
-};
+use raft_core::replica::Task;
+use raft_core::{Boot, ClusterId, Configuration, EntryId, HaltReason, Index, Member, NodeId, Time};
 
-use super::programs::Program;
+use super::forming::{Listing, Networking};
+use super::log_lane::create;
+use super::log_thread::LogThread;
+use super::programs::Installation;
+use super::setup::Setup;
 use super::shared_log::Presence;
 use super::snapshot_lane::SnapshotLane;
-use crate::base::disk::{MemoryDisk, SEGMENT_SUFFIX};
+use crate::disk::MemoryDisk;
+use crate::events::order::member;
 use crate::events::step::Death;
 use crate::workload::machine::{Machine, Watched};
 
-/// A machine with a disk.
+/// A machine's store of one group, with its disk and its process.
 pub(crate) struct Server<S: Machine> {
     pub(crate) member: Member,
     pub(crate) disk: MemoryDisk,
@@ -34,19 +32,20 @@ pub(crate) struct Server<S: Machine> {
     pub(crate) death: Option<Death>,
     /// How often a new store was requested.
     pub(crate) changes: u32,
-    pub(crate) program: Program,
+    pub(crate) program: Installation,
     /// The seed of the node's election timeouts, if it differs from that of the options.
     pub(crate) seed: Option<u64>,
     /// The number of messages that it has sent.
     pub(crate) sent: u64,
+    /// Its address and its list of peers, in runs whose nodes form their cluster themselves.
+    pub(crate) listing: Option<Listing>,
     /// Completions for a deleted replica, which arrive once it has a successor.
     pub(super) late: Vec<GroupsInput<Watched<S>>>,
 }
 
 /// The place of a replica.
 pub(super) enum Owner<S: Machine> {
-    Process(Box<Replica<Watched<S>>>),
-    /// The host also has the helpers for snapshots and attachments.
+    Process(Box<Engine<Watched<S>>>),
     Host(ReplicaId),
 }
 
@@ -57,7 +56,10 @@ pub(crate) struct Process<S: Machine> {
     pub(super) scheduled: u8,
     /// Whether its lanes and its state machine hang.
     pub(crate) is_stuck: bool,
-    pub(super) admin: Admin,
+    /// The nodes that attachments ask for their identity with the next drain, without addresses.
+    pub(super) joiners: Vec<NodeId>,
+    /// `None` unless the node has a list of peers.
+    pub(super) networking: Option<Box<Networking>>,
     /// The time of the latest input, on the clock of the node.
     pub(super) now: Time,
     /// The call of the state machine that is under way.
@@ -69,45 +71,27 @@ pub(crate) struct Process<S: Machine> {
     /// The end of the backlog after the start or a restore, until the call that replays it begins.
     pub(super) replays_to: Option<Index>,
     pub(crate) boot: Boot,
-    /// Its own log. With a shared one, its log lane gets no work.
-    lane: Option<LogLane<MemoryDisk>>,
-    /// The results of the log's work at the start, for its first step.
-    early_events: Vec<LaneEvent>,
+    /// Its own log. With a shared one, it gets no work.
+    pub(crate) log: LogThread,
     /// Inputs since its last actions.
     pub(crate) inputs: usize,
-    /// Tasks that arrived during a sync, and that the log does not know yet.
-    waiting: Vec<LogTask>,
-    /// Whether the log has taken tasks since its last step.
-    is_writing: bool,
-    pub(crate) reads: VecDeque<ReadLog>,
     pub(crate) snapshots: SnapshotLane<S>,
-    /// The log failed, and does no more work.
-    failed: bool,
-}
-
-/// The results of one step of the log lane.
-#[derive(Debug, Default)]
-pub(crate) struct LaneStep {
-    pub(crate) events: Vec<LaneEvent>,
-    /// Whether the writes are really durable. A lying disk may still have them in a cache.
-    pub(crate) is_real: bool,
-    pub(crate) read: Vec<(ReadTicket, LogReadOutcome)>,
-    pub(crate) has_failed: bool,
-}
-
-/// Prepares the reserve and the next segment. A server does that step by step while its log is idle; here it takes no time.
-fn prepare(lane: &mut LogLane<MemoryDisk>, events: &mut Vec<LaneEvent>) -> Result<(), DiskError> {
-    let mut is_due = !lane.is_prepared() || lane.is_full();
-    while is_due {
-        lane.maintain(events)?;
-        is_due = !lane.is_prepared() && !lane.is_delayed();
-    }
-    Ok(())
 }
 
 impl<S: Machine> Server<S> {
-    pub(crate) fn new(member: Member, disk: MemoryDisk, version: Option<u32>) -> Self {
-        let since = Time(0);
+    /// Creates a node's server as it is before the first step. On a host, it has no store yet.
+    pub(super) fn initial(setup: &Setup<S>, node: NodeId) -> Self {
+        let member = member(node, 0);
+        let mut disk = MemoryDisk::with(setup.disk_traits);
+        if setup.hosting.is_none() {
+            let (cluster, configuration) = match setup.first_configuration() {
+                Some(first) if first.is_voter(member) => (setup.cluster, first),
+                // A store that is not a member yet belongs to no cluster, and receives a snapshot.
+                Some(_) | None => (ClusterId::NONE, Configuration::default()),
+            };
+            create(&mut disk, member, cluster, &configuration)
+                .expect("a log can be created on an empty disk");
+        }
         Self {
             member,
             disk,
@@ -117,129 +101,50 @@ impl<S: Machine> Server<S> {
             halted: None,
             death: None,
             changes: 0,
-            program: Program {
-                version,
-                since,
+            program: Installation {
+                version: setup.program,
+                since: Time(0),
                 holds_versions: false,
             },
             seed: None,
             sent: 0,
+            listing: None,
             late: Vec::new(),
         }
+    }
+
+    pub(super) fn runs_old_program(&self, setup: &Setup<S>) -> bool {
+        setup.old_version.is_some() && self.program.version == setup.old_version
+    }
+
+    /// Whether it has a store, or the shared log of its host may have one.
+    pub(super) fn has_store(&self) -> bool {
+        self.presence != Presence::Absent || !self.disk.names().is_empty()
     }
 }
 
 impl<S: Machine> Process<S> {
     pub(super) fn new(
         owner: Owner<S>,
-        admin: Admin,
-        wal: Option<Wal<MemoryDisk>>,
+        log: LogThread,
         snapshots: SnapshotLane<S>,
         (boot, since): (Boot, Index),
     ) -> Self {
-        let mut lane = wal.map(LogLane::new);
-        let mut early_events = Vec::new();
-        let prepared = lane.as_mut().map(|lane| prepare(lane, &mut early_events));
         Self {
             owner,
             scheduled: 0,
             is_stuck: false,
             since,
-            admin,
+            joiners: Vec::new(),
+            networking: None,
             now: Time(0),
             call: None,
             restoring: None,
             replays_to: None,
             boot,
-            lane,
-            early_events,
+            log,
             inputs: 0,
-            waiting: Vec::new(),
-            // The first step fails for the same reason, and reports it.
-            is_writing: matches!(prepared, Some(Err(_))),
-            reads: VecDeque::new(),
             snapshots,
-            failed: false,
         }
-    }
-
-    /// Whether the log lane has work in progress.
-    pub(crate) fn lane_is_busy(&self) -> bool {
-        !self.failed && (self.is_writing || !self.reads.is_empty() || self.is_delayed())
-    }
-
-    /// Whether a sync is in progress.
-    pub(crate) const fn is_syncing(&self) -> bool {
-        self.is_writing
-    }
-
-    /// Whether the log accepts new work.
-    pub(crate) fn lane_is_sound(&self) -> bool {
-        !self.failed && !self.lane.as_ref().is_some_and(LogLane::is_full)
-    }
-
-    /// Whether all work of the log lane is durable.
-    pub(crate) fn lane_is_done(&self) -> bool {
-        self.lane_is_sound() && !self.is_writing
-    }
-
-    /// Whether the log waits for disk space.
-    pub(crate) fn is_delayed(&self) -> bool {
-        let lane = self.lane.as_ref();
-        lane.is_some_and(|lane| lane.is_delayed() || lane.is_full())
-    }
-
-    /// Adds a task for the log lane.
-    pub(crate) fn lane_push(&mut self, task: LogTask) {
-        self.waiting.push(task);
-        self.lane_begin();
-    }
-
-    /// Writes the waiting tasks unless a sync is in progress.
-    fn lane_begin(&mut self) {
-        let Some(lane) = self
-            .lane
-            .as_mut()
-            .filter(|_| !self.failed && !self.is_writing)
-        else {
-            return;
-        };
-        for task in self.waiting.drain(..) {
-            if matches!(task, LogTask::Wipe(_)) {
-                // Otherwise a snapshot file that is written later would reappear.
-                self.snapshots.jobs.clear();
-            }
-            lane.push(task);
-        }
-        if lane.has_work() {
-            // The next step fails for the same reason, and reports it.
-            let has_failed = lane.write().is_err();
-            self.is_writing = has_failed || lane.has_work() || lane.is_full();
-        }
-    }
-
-    /// Completes the sync in progress, does background work, answers reads, and writes the waiting tasks.
-    pub(crate) fn lane_step(&mut self, disk: &MemoryDisk) -> LaneStep {
-        let mut step = LaneStep::default();
-        let Some(lane) = self.lane.as_mut().filter(|_| !self.failed) else {
-            return step;
-        };
-        self.is_writing = false;
-        step.events = take(&mut self.early_events);
-        let mut result = lane.sync(&mut step.events);
-        step.is_real = disk.is_durable(SEGMENT_SUFFIX);
-        result = result.and_then(|()| prepare(lane, &mut step.events));
-        if result.is_ok() {
-            let reads = self.reads.drain(..);
-            let outcomes = reads.map(|read| (read.ticket, lane.wal_mut().read(&read)));
-            step.read.extend(outcomes);
-            if self.waiting.is_empty() && !lane.has_work() {
-                result = lane.wal_mut().rest();
-            }
-        }
-        self.failed = result.is_err();
-        step.has_failed = self.failed;
-        self.lane_begin();
-        step
     }
 }

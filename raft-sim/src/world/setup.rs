@@ -3,10 +3,11 @@
 use std::sync::Arc;
 
 use raft_core::wal::WalOptions;
-use raft_core::{ClusterId, Options, Span};
+use raft_core::{ClusterId, Configuration, GroupId, NodeId, Options, Span};
 
 use super::hosts::Hosting;
-use crate::base::disk::DiskTraits;
+use crate::disk::DiskTraits;
+use crate::events::order::member;
 use crate::workload::machine::{Machine, Methods};
 use crate::workload::{Hooks, Idle};
 
@@ -58,6 +59,8 @@ pub(crate) struct Setup<S: Machine> {
     /// If set, the power fails only in those writes of a store that first occur after so many changes.
     pub(crate) frequent_changes: Option<u64>,
     pub(crate) hosting: Option<Hosting>,
+    /// Whether all servers begin empty, and form their cluster from a list of peers.
+    pub(crate) forms_cluster: bool,
 }
 
 impl<S: Machine> Clone for Setup<S> {
@@ -103,11 +106,28 @@ impl<S: Machine> Setup<S> {
             checks_images: false,
             frequent_changes: None,
             hosting: None,
+            forms_cluster: false,
         }
     }
 
     /// Returns the number of servers, members or not.
     pub(crate) const fn servers(&self) -> u64 {
         self.nodes + self.spares
+    }
+
+    pub(super) fn node_ids(&self) -> impl Iterator<Item = NodeId> + use<S> {
+        (1..=self.servers()).map(NodeId)
+    }
+
+    /// Returns all groups; a cluster without hosts has one.
+    pub(super) fn groups(&self) -> impl Iterator<Item = GroupId> + use<S> {
+        (0..self.hosting.map_or(1, |hosting| hosting.groups)).map(GroupId)
+    }
+
+    /// Returns the voters that the first stores name. `None` if hosts or a formation create the cluster.
+    pub(super) fn first_configuration(&self) -> Option<Configuration> {
+        let has_cluster = self.hosting.is_none() && !self.forms_cluster;
+        let voters = (1..=self.nodes).map(|node| member(NodeId(node), 0));
+        has_cluster.then(|| Configuration::of_voters(voters))
     }
 }

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use raft_core::collections::IdMap;
 use raft_core::groups::{GroupsInput, ReplicaId};
 use raft_core::wal::{
-    DiskError, RecoveryError, SharedEvent, SharedTask, SharedWal, SharedWalOptions,
+    DiskError, LaneEvent, RecoveryError, SharedEvent, SharedTask, SharedWal, SharedWalOptions,
 };
 use raft_core::{
     Boot, ClusterId, Configuration, GroupId, HaltReason, Identity, Input, LogReadOutcome, NodeId,
@@ -21,9 +21,9 @@ use super::cluster::Cluster;
 use super::event_loop::{FULL_RETRY, What};
 use super::log_lane::refusing_once;
 use super::state::World;
-use crate::base::disk::{DiskTraits, MemoryDisk, SEGMENT_SUFFIX};
+use crate::disk::{DiskTraits, MemoryDisk, SEGMENT_SUFFIX};
 use crate::judge::Invariant;
-use crate::workload::machine::{Machine, place};
+use crate::workload::machine::Machine;
 
 /// The kind of event under which a step of a shared log enters the hash of a run.
 const STEP_EVENT_KIND: u64 = 8;
@@ -219,7 +219,7 @@ impl<S: Machine> World<S> {
 
     /// Returns the shared log of a node's host, if the host runs and has one.
     pub(super) fn shared_lane(&mut self, node: NodeId) -> Option<&mut SharedLane> {
-        self.hosts[place(node)].as_mut()?.log.as_mut()
+        self.computer_mut(node).host.as_mut()?.log.as_mut()
     }
 
     /// Adds a task of a node's running replica. The tasks of one that hangs never reach the log.
@@ -229,17 +229,6 @@ impl<S: Machine> World<S> {
             && let Some(lane) = self.shared_lane(node)
         {
             lane.waiting.push((id, task));
-        }
-    }
-
-    /// Tells the shared log whether a node's replica can take a snapshot, if that has changed.
-    pub(super) fn pass_log_notice(&mut self, node: NodeId) {
-        if let Some(id) = self.id(node)
-            && let Some(groups) = self.host_mut(node)
-            && let Some(replica) = groups.replica_after_drain(id)
-            && let Some(notice) = replica.take_log_notice()
-        {
-            self.push_shared(node, notice);
         }
     }
 
@@ -284,7 +273,7 @@ impl<S: Machine> World<S> {
             SharedEvent::MakeRoom(id) if self.id(node) == Some(id) => {
                 self.counts.shared.asked += 1;
                 if let Some(replica) = self.given(node) {
-                    replica.make_room(at);
+                    replica.complete(at, LaneEvent::RunningOut);
                 }
             }
             SharedEvent::MakeRoom(_) | _ => {}
@@ -309,7 +298,7 @@ impl<S: Machine> World<S> {
             self.discard_store(node);
             return Ok(());
         };
-        if presence == Presence::Absent || self.deleted.contains(&restored.identity.member) {
+        if presence == Presence::Absent || self.group.deleted.contains(&restored.identity.member) {
             let text = "recovery finds a store that was deleted".to_string();
             self.report(node, Invariant::DeletedStaysDeleted, text);
             return Ok(());
@@ -331,7 +320,7 @@ impl<S: Machine> World<S> {
 impl<S: Machine> Cluster<S> {
     /// Returns the disk with a node's log: the shared one, or else that of the selected group.
     pub(crate) fn log_disk(&self, node: NodeId) -> MemoryDisk {
-        let shared = self.shared_disks.get(place(node)).cloned();
+        let shared = self.world.computer(node).shared_disk.clone();
         shared.unwrap_or_else(|| self.disk(node))
     }
 
@@ -347,10 +336,10 @@ impl<S: Machine> Cluster<S> {
         let before = segment_bytes(&disk);
         let recovered = refusing_once(&disk, self.world.setup.disk_traits, recover);
         // Even a start that fails can add a segment, for which `check_files` has to allow.
-        self.seat_mut(node).started_bytes += segment_bytes(&disk).saturating_sub(before);
+        self.timing_mut(node).started_bytes += segment_bytes(&disk).saturating_sub(before);
         let (wal, stores) = recovered?;
 
-        if let Some(host) = &mut self.world.hosts[place(node)] {
+        if let Some(host) = &mut self.world.computer_mut(node).host {
             host.log = Some(SharedLane {
                 wal,
                 waiting: Vec::new(),
@@ -410,8 +399,8 @@ impl<S: Machine> Cluster<S> {
     /// Draws the time that a sync takes on the disk of a node, which a fault may have slowed down.
     fn draw_sync_time(&mut self, node: NodeId) -> Span {
         let healthy = 1 + self.draw(self.network.sync_max);
-        let seat = self.seat(node);
-        Span(healthy * seat.slow + seat.lag.0)
+        let timing = self.timing(node);
+        Span(healthy * timing.slow + timing.lag.0)
     }
 
     /// Completes the sync in progress, does a step of background work, and writes the waiting tasks. `timer` is the number of
@@ -459,7 +448,8 @@ impl<S: Machine> Cluster<S> {
 
     /// Lets a scheduled crash of a host happen now, before a copy is synced. Few crashes would meet one otherwise.
     fn interrupt_copy(&mut self, node: NodeId) {
-        let death = self.worlds().find_map(|world| world.server(node).death);
+        let servers = &self.world.computer(node).servers;
+        let death = servers.iter().find_map(|server| server.death);
         if let Some(death) = death {
             self.world.counts.dooms += 1;
             self.world.counts.shared.interrupted += 1;
@@ -478,12 +468,13 @@ impl<S: Machine> Cluster<S> {
         let used = self.log_disk(node).used().saturating_sub(reserve);
 
         // Once the log is back at its usual size, cleaning has removed the segments that starts had added.
-        let seat = self.seat_mut(node);
+        let timing = self.timing_mut(node);
         if used <= options.log_bytes_max + options.segment_bytes {
-            seat.started_bytes = 0;
+            timing.started_bytes = 0;
         }
 
-        let limit = options.log_bytes_max / 2 * 3 + 3 * options.segment_bytes + seat.started_bytes;
+        let limit =
+            options.log_bytes_max / 2 * 3 + 3 * options.segment_bytes + timing.started_bytes;
         if used > limit && used - excess_of_reserve(&self.log_disk(node), options) > limit {
             let text = format!("its shared log takes {used} bytes, limit {limit}");
             self.world.report(node, Invariant::BudgetsHold, text);

@@ -82,7 +82,7 @@ impl<S: Machine> Cluster<S> {
     }
 
     fn next_job(&self, node: NodeId) -> Option<&SnapshotJob<ImageOf<S>>> {
-        self.world.process(node)?.snapshots.jobs.front()
+        self.world.process(node)?.snapshots.jobs().next()
     }
 
     fn draw_cost(&mut self, longest: Span) -> u64 {

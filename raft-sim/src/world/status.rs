@@ -1,34 +1,36 @@
 //! Access to the running replicas: their statuses, their leader and their deadlines.
 
+use raft_core::engine::Engine;
 use raft_core::replica::Replica;
 use raft_core::{Index, NodeId, RoleKind, Status, Term, Time};
 
-use super::hosts::Host;
-use super::server::{Owner, Process};
+use super::server::Owner;
 use super::state::World;
-use crate::workload::machine::{Machine, Watched, place};
-
-/// Returns the replica of a process, or of its host.
-pub(super) fn replica_of<'a, S: Machine>(
-    process: &'a Process<S>,
-    host: Option<&'a Host<S>>,
-) -> Option<&'a Replica<Watched<S>>> {
-    match &process.owner {
-        Owner::Process(replica) => Some(replica),
-        Owner::Host(id) => host?.groups.replica(*id),
-    }
-}
+use crate::workload::machine::{Machine, Watched};
 
 impl<S: Machine> World<S> {
     /// Returns the replica of a running node.
     pub(crate) fn replica(&self, node: NodeId) -> Option<&Replica<Watched<S>>> {
-        replica_of(self.process(node)?, self.hosts[place(node)].as_ref())
+        self.computer(node).replica(self.group.id)
     }
 
     pub(super) fn replica_mut(&mut self, node: NodeId) -> Option<&mut Replica<Watched<S>>> {
-        match &mut self.servers[place(node)].process.as_mut()?.owner {
-            Owner::Process(replica) => Some(replica),
-            Owner::Host(id) => self.hosts[place(node)].as_mut()?.groups.replica_mut(*id),
+        let group = self.group.id;
+        self.computer_mut(node).replica_mut(group)
+    }
+
+    /// Returns the engine of a running server.
+    pub(crate) fn engine(&self, node: NodeId) -> Option<&Engine<Watched<S>>> {
+        match &self.process(node)?.owner {
+            Owner::Process(engine) => Some(engine),
+            Owner::Host(_) => None,
+        }
+    }
+
+    pub(super) fn engine_mut(&mut self, node: NodeId) -> Option<&mut Engine<Watched<S>>> {
+        match &mut self.process_mut(node)?.owner {
+            Owner::Process(engine) => Some(engine),
+            Owner::Host(_) => None,
         }
     }
 
@@ -39,7 +41,9 @@ impl<S: Machine> World<S> {
 
     /// Returns the running nodes of the cluster that is checked, with their statuses.
     fn statuses(&self) -> impl Iterator<Item = (NodeId, Status<'_>)> {
-        let nodes = self.nodes().filter(|node| !self.judge.is_stranger(*node));
+        let nodes = self
+            .nodes()
+            .filter(|node| !self.group.judge.is_stranger(*node));
         nodes.filter_map(|node| Some((node, self.status(node)?)))
     }
 
@@ -63,13 +67,7 @@ impl<S: Machine> World<S> {
         if let Some(groups) = self.host(node) {
             return Some(groups.next_deadline());
         }
-        let process = self.process(node)?;
-        let deadlines = [
-            self.replica(node)?.next_deadline(),
-            process.admin.next_deadline(),
-            process.snapshots.backoff.next_deadline(),
-        ];
-        deadlines.into_iter().flatten().min()
+        self.engine(node)?.next_deadline()
     }
 
     /// Whether a node's snapshot lane has work to do.

@@ -4,7 +4,7 @@ use raft_core::wal::RecoveryError;
 use raft_core::{Input, Time};
 
 use super::state::World;
-use crate::base::disk::MemoryDisk;
+use crate::disk::MemoryDisk;
 use crate::events::step::Step;
 use crate::workload::machine::Machine;
 

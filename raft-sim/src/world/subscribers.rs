@@ -7,7 +7,7 @@ use raft_core::replica::{Batch, Filter, Position, WatchRefusal};
 use raft_core::{ClusterId, Index, NodeId, RequestId, Time};
 
 use super::state::World;
-use crate::base::text::contrasted;
+use crate::excerpts::contrasted;
 use crate::judge::Invariant;
 use crate::workload::machine::{Machine, OpId};
 
@@ -40,8 +40,8 @@ impl<S: Machine> World<S> {
     pub(super) fn subscribe(&mut self, node: NodeId, op: OpId, read: Index) {
         let replica = self.replica(node);
         if let Some(position) = replica.and_then(|replica| replica.position_of(RequestId(op))) {
-            self.judge.positioned(node, read, position.index);
-            for subscriber in &mut self.subscribers {
+            self.group.judge.positioned(node, read, position.index);
+            for subscriber in &mut self.group.subscribers {
                 subscriber.position.get_or_insert(position);
             }
         }
@@ -49,10 +49,11 @@ impl<S: Machine> World<S> {
 
     /// Lets the subscribers ask that are due after a drain.
     pub(super) fn serve_due(&mut self) {
-        self.drains += 1;
+        self.group.drains += 1;
         for (number, pace) in PACES.into_iter().enumerate() {
-            if self.drains.is_multiple_of(pace) {
-                let process = &self.servers[self.subscribers[number].place].process;
+            if self.group.drains.is_multiple_of(pace) {
+                let computer = &self.computers[self.group.subscribers[number].place];
+                let process = &computer.server(self.group.id).process;
                 self.serve(
                     process.as_ref().map_or(Time(0), |process| process.now),
                     number,
@@ -64,7 +65,7 @@ impl<S: Machine> World<S> {
     /// Lets a subscriber ask its node once. Returns the batch, if it gets one.
     pub(crate) fn serve(&mut self, at: Time, number: usize) -> Option<Batch> {
         let answer = self.ask(at, number);
-        let subscriber = &mut self.subscribers[number];
+        let subscriber = &mut self.group.subscribers[number];
         match &answer {
             Some(Ok(batch)) => {
                 subscriber.position = Some(batch.end);
@@ -74,7 +75,7 @@ impl<S: Machine> World<S> {
             Some(Err(WatchRefusal::CutOff | WatchRefusal::WrongState)) | None => {}
             Some(Err(_)) => subscriber.refusals += 1,
         }
-        if subscriber.refusals >= self.servers.len() {
+        if subscriber.refusals >= self.computers.len() {
             // Every node has had its turn, so the subscriber reads the state again.
             subscriber.position = None;
             subscriber.refusals = 0;
@@ -83,19 +84,19 @@ impl<S: Machine> World<S> {
         let batch = answer.and_then(Result::ok);
         // The first subscriber changes its node after each batch, the others only if they get none.
         if batch.is_none() || number == 0 {
-            subscriber.place = (subscriber.place + 1) % self.servers.len();
+            subscriber.place = (subscriber.place + 1) % self.computers.len();
         }
         batch
     }
 
     /// Returns the checked answer of a subscriber's node, unless that does not run or has a history that is not known.
     fn ask(&mut self, at: Time, number: usize) -> Option<Answer> {
-        let after = self.subscribers[number].position?;
-        let node = self.servers[self.subscribers[number].place].member.node;
+        let after = self.group.subscribers[number].position?;
+        let node = self.nodes().nth(self.group.subscribers[number].place)?;
         let replica = self.replica(node)?;
         let cluster = replica.identity().cluster;
         let is_current = at < replica.current_until();
-        let is_foreign = cluster != self.cluster || self.judge.is_stranger(node);
+        let is_foreign = cluster != self.group.cluster || self.group.judge.is_stranger(node);
         if self.is_leaving(node) || (is_foreign && cluster == after.cluster) {
             return None;
         }
@@ -132,7 +133,7 @@ impl<S: Machine> World<S> {
         let own = |index| Position::after(status.identity, index);
         let applied = own(status.last_applied);
         let is_own = after.cluster == cluster;
-        let known = self.judge.events_after(after)?;
+        let known = self.group.judge.events_after(after)?;
         let up_to = |end| {
             known
                 .clone()
@@ -140,13 +141,21 @@ impl<S: Machine> World<S> {
         };
         let selected = |end| up_to(end).filter(|(_, key, _)| filter.matches(key));
         let bytes = |end| up_to(end).map(|(_, key, value)| EVENT_BYTES + key.len() + value.len());
-        let exceeds = |end| bytes(end).sum::<usize>() > self.event_bytes_max;
+        let borrowed = |end| {
+            let total: usize = bytes(end).sum();
+            total.saturating_sub(self.event_bytes_max)
+        };
+        let hosting = self.setup.hosting;
+        let shared_bytes = hosting.map_or(0, |hosting| hosting.options.shared_event_bytes);
+        let equal_share = shared_bytes / self.group.all.len();
         let batch = match answer {
             Ok(batch) => batch,
             Err(refusal) => {
                 // Solo and verdicts about a state remove events, too.
-                let forgets = self.alone.contains_key(&node) || self.counts.differences > 0;
-                let lacks = || after < own(process.since) || exceeds(own(status.commit_index));
+                let forgets = self.group.alone.contains_key(&node) || self.counts.differences > 0;
+                let lacks = || {
+                    after < own(process.since) || borrowed(own(status.commit_index)) > equal_share
+                };
                 let is_true = match refusal {
                     WatchRefusal::Behind { .. } => is_own && (forgets || lacks()),
                     WatchRefusal::OtherCluster { .. } => !is_own && cluster != ClusterId::NONE,
@@ -159,7 +168,7 @@ impl<S: Machine> World<S> {
             }
         };
         let end = batch.end;
-        let commit = own(self.judge.commit_index());
+        let commit = own(self.group.judge.commit_index());
         let limit = CUT_OFF_TIMEOUTS * self.setup.options.election_timeout.0;
         let found = (batch.events.iter()).map(|event| (event.position, &event.key, &event.value));
         // On hosts, pulses keep a node up to date until it loses its leader, and the limit counts from then.
@@ -179,7 +188,7 @@ impl<S: Machine> World<S> {
             let [found, expected] = contrasted(lists.map(|list| format!("[{list}]")));
             let text = format!("gets the events {found}, and the committed log has {expected}");
             Some((Invariant::EqualLogsEqualStates, text))
-        } else if exceeds(applied) {
+        } else if borrowed(applied) > shared_bytes {
             let text = "finds more events than the budget allows";
             Some((Invariant::BoundedMemory, text.into()))
         } else if !batch.has_more && (end < applied || (is_stale && end == after)) {

@@ -3,7 +3,7 @@
 use std::panic::{RefUnwindSafe, UnwindSafe};
 
 use raft_core::groups::Packet;
-use raft_core::{ClusterId, Envelope, NodeId, Span, Term, Time};
+use raft_core::{Body, Bytes, ClusterId, Envelope, NodeId, Span, Term, Time};
 use rand_core::Rng;
 
 use super::capacity::Capacity;
@@ -17,16 +17,24 @@ use crate::workload::machine::{Machine, place};
 const OLD_KEPT: usize = 64;
 /// The number of packets of requests to hosts that are kept for a repetition.
 const CALLS_KEPT: usize = 4_096;
-/// One of this many messages is encoded and decoded. More would show nothing new.
+/// One of this many frequent messages is encoded and decoded. More would show nothing new.
 const ENCODED_ONE_IN: u64 = 64;
 /// One of this many cut links is reported as a stopped process, because another machine refuses the connection.
 const REFUSED_ONE_IN: u64 = 8;
 
 impl<S: Machine> Cluster<S> {
     pub(super) fn transmit(&mut self, packet: Packet) {
-        let from = packet.sender();
         let chosen = || self.rng.next_u64() & 1 == 0;
         let to = self.links.place_of(packet.to(), chosen);
+        self.transmit_to(to, packet, None);
+    }
+
+    /// Sends a packet to a machine, which need not be that of its recipient.
+    pub(super) fn transmit_to(&mut self, to: NodeId, mut packet: Packet, letter: Option<Bytes>) {
+        if is_rare(&packet) {
+            packet = through_bytes(&packet);
+        }
+        let from = packet.sender();
         let name = match &packet {
             Packet::Group(envelope) => self
                 .recorder
@@ -38,6 +46,7 @@ impl<S: Machine> Cluster<S> {
             packet,
             to,
             sent: self.now(),
+            letter,
             name,
         };
         let is_call = matches!(flight.packet, Packet::Host(_)) && !flight.packet.is_pulse();
@@ -99,7 +108,7 @@ impl<S: Machine> Cluster<S> {
         &mut self,
         is_held: impl Fn(&Envelope) -> bool + Send + Sync + RefUnwindSafe + UnwindSafe + 'static,
     ) {
-        let group = self.world.group;
+        let group = self.world.group.id;
         self.is_held = Some(Box::new(move |envelope| {
             envelope.from.group == group && is_held(envelope)
         }));
@@ -150,7 +159,7 @@ impl<S: Machine> Cluster<S> {
             let chance = self.rng.next_u64();
             let after = Span((chance >> 8) % (1 + self.network.delay_max));
             let work = Work::Trouble(peer, trouble(chance));
-            let told = What::Process(self.world.group, whom, boot, work);
+            let told = What::Process(self.world.group.id, whom, boot, work);
             self.schedule(self.now() + after, told);
         }
     }
@@ -173,7 +182,7 @@ impl<S: Machine> Cluster<S> {
     pub(crate) fn limit_capacities(&mut self, queue_max: Span) {
         let mut capacity = Capacity::default();
         capacity.queue_max = queue_max;
-        self.capacities = vec![capacity; self.seats.len()];
+        self.capacities = vec![capacity; self.timings.len()];
     }
 
     /// Returns those of one machine, after [`Cluster::limit_capacities`].
@@ -256,7 +265,7 @@ impl<S: Machine> Cluster<S> {
                 // The sender has reached the last term, or its memory is corrupted.
                 Packet::Group(envelope) if chance & 14 == 0 => envelope.term = Term(u64::MAX),
                 Packet::Group(_) | Packet::Host(_) => {
-                    stray.to = NodeId(1 + (chance >> 32) % self.seats.len() as u64);
+                    stray.to = NodeId(1 + (chance >> 32) % self.timings.len() as u64);
                 }
             }
             self.fly(stray, network.delay_min);
@@ -269,6 +278,21 @@ impl<S: Machine> Cluster<S> {
         }
         true
     }
+}
+
+/// Returns whether a packet is a message between nodes that is encoded every time. Only those have
+/// a wire form or reserved values.
+fn is_rare(packet: &Packet) -> bool {
+    let Packet::Group(envelope) = packet else {
+        return false;
+    };
+    !matches!(
+        envelope.body,
+        Body::AppendEntries { .. }
+            | Body::AppendReply(_)
+            | Body::Heartbeat { .. }
+            | Body::HeartbeatReply { .. }
+    )
 }
 
 fn frame(packet: &Packet) -> Vec<u8> {

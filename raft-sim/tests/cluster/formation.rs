@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use raft_sim::formation::{self, Outcome};
+use raft_sim::checks::formation::{self, Outcome};
 
 #[test]
 fn nodes_form_one_cluster_and_replace_lost_disks() {

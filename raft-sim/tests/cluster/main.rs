@@ -8,6 +8,7 @@ mod sizes;
 
 mod alone;
 mod courses;
+#[cfg(feature = "cli")]
 mod formation;
 mod incident_evidence;
 mod links;
@@ -15,5 +16,6 @@ mod machine_types;
 mod mangled;
 mod members;
 mod registers;
+#[cfg(feature = "cli")]
 mod scenarios;
 mod seeds;

@@ -4,7 +4,9 @@ use std::fs::read_to_string;
 use std::path::Path;
 
 use raft_sim::history::{ModelKind, parse};
-use raft_sim::{Invariant, Schedule, scenario};
+#[cfg(feature = "cli")]
+use raft_sim::scenario;
+use raft_sim::{Invariant, Schedule};
 
 /// Replaces, removes and repeats characters at random places, or ends the text there.
 fn mangled(text: &str, mistakes: &[(u16, u8, u8)]) -> String {
@@ -34,11 +36,12 @@ properties! {
     fn schedules_with_mistakes_are_read_or_refused(mistakes: Vec<(u16, u8, u8)>) -> bool {
         let text = mangled(SCHEDULE, &mistakes);
         Schedule::parse(&text).is_err() || Schedule::parse(&text).is_ok_and(|schedule| {
-            let violation = schedule.play(false).violation;
+            let violation = schedule.violation();
             violation.is_none_or(|found| found.invariant != Invariant::NothingPanics)
         })
     }
 
+    #[cfg(feature = "cli")]
     fn scenarios_with_mistakes_are_run_or_refused(mistakes: Vec<(u16, u8, u8)>) -> bool {
         let text = mangled(&file("scenarios/election-restriction.txt"), &mistakes);
         scenario::run(&text).is_ok() || scenario::run(&text).is_err()

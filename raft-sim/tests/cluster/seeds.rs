@@ -43,7 +43,7 @@ fn damage_to_the_last_synced_write_is_no_torn_tail() {
     );
     let schedule = schedule.unwrap();
     schedule.assert_clean();
-    let trace = schedule.play(true).trace;
+    let trace = schedule.trace();
     let acknowledged = trace
         .events
         .iter()

@@ -3,7 +3,7 @@
 use std::io::{self, BufReader, Read};
 
 use raft_sim::history::{
-    Call, History, HistoryError, Lines, ModelKind, Operation, Value, Verdict, check, parse,
+    Call, HistoryError, Lines, ModelKind, Operation, Operations, Value, Verdict, check, parse,
 };
 
 const WRITE: &str = r#"{"time":1,"process":0,"type":"invoke","f":"write","value":1}"#;
@@ -86,7 +86,8 @@ fn a_cas_that_never_reached_the_server_observed_nothing() {
         r#","error":"connect-failed""#,
         r#","error":["timeout","cas-failed"]"#,
     ] {
-        let history = History::parse(history(error).as_bytes(), ModelKind::Register).expect(error);
+        let history =
+            Operations::parse(history(error).as_bytes(), ModelKind::Register).expect(error);
         assert_eq!(history.operations.len(), 1, "{error}");
         assert_eq!(
             history.skipped.to_string(),
@@ -116,7 +117,7 @@ fn nemesis_lines_are_skipped_and_counted() {
            {{"process":":nemesis","type":"info","f":"stop"}}
            {{"time":2,"process":1,"type":"invoke","f":"read"}}"#
     );
-    let history = History::parse(history.as_bytes(), ModelKind::Register).expect("it parses");
+    let history = Operations::parse(history.as_bytes(), ModelKind::Register).expect("it parses");
     assert_eq!(history.operations.len(), 1);
     assert_eq!((history.skipped.nemesis, history.skipped.reads), (2, 1));
     assert_eq!(
@@ -128,7 +129,7 @@ fn nemesis_lines_are_skipped_and_counted() {
 #[test]
 fn a_jepsen_edn_file_is_parsed() {
     let text = include_str!("../histories/jepsen.edn");
-    let history = History::parse(text.as_bytes(), ModelKind::Register).expect("it parses");
+    let history = Operations::parse(text.as_bytes(), ModelKind::Register).expect("it parses");
     let cas = Call::Cas {
         old: 4.into(),
         new: 5.into(),
@@ -154,7 +155,7 @@ fn a_jepsen_edn_file_is_parsed() {
     );
     // Clojure prints records with a tag.
     let tagged = text.replace("{:type", "#jepsen.history.Op{:type");
-    let tagged = History::parse(tagged.as_bytes(), ModelKind::Register).expect("it parses");
+    let tagged = Operations::parse(tagged.as_bytes(), ModelKind::Register).expect("it parses");
     assert_eq!(tagged, history);
 }
 

@@ -2,7 +2,7 @@
 
 use raft_core::{Options, Span};
 use raft_sim::RegisterWorkload;
-use raft_sim::degradation::Degradation;
+use raft_sim::checks::degradation::Degradation;
 
 const HANG: &str = "sick leader: state machine hangs, idle, 3 servers";
 

@@ -1,6 +1,6 @@
 //! Tests of the explorer: the sizes of small state spaces, and that the search is exhaustive.
 
-use raft_sim::explore::{Bounds, Explored, Limits, Preset, Sometimes, explore, wander};
+use raft_sim::checks::explore::{Bounds, Explored, Limits, Preset, Sometimes, explore, wander};
 
 fn limits(threads: usize) -> Limits {
     Limits {

@@ -5,7 +5,7 @@
 #![expect(clippy::unwrap_used, reason = "a test may panic")]
 
 use raft_core::NodeId;
-use raft_sim::graphs::{Course, Digraph, GraphReport, Survey};
+use raft_sim::checks::graphs::{Course, Digraph, GraphReport, Survey};
 
 const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/link-graphs.md");
 

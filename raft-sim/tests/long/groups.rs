@@ -78,8 +78,12 @@ fn rare_moments_of_correct_hosts_are_no_violations() {
         (hosts(), 2_401),
         // A single voter appends an entry just before the look at its memory.
         (hosts(), 2_817),
+        // An operator deletes a blank store between two attempts of a creation, which then overlap.
+        (hosts(), 335),
         // A leader has lost its majority just before the faults end.
         (hosts().profile(Profile::Detected), 6_818),
+        // The same with a new leader, whose wait for a majority has grown.
+        (hosts().profile(Profile::Detected), 765),
         // A paused host ends a creation after one of its stores was wiped.
         (hosts().profile(Profile::Detected), 7_502),
         // A file of the reserve becomes a segment, and is three times as large as one.

@@ -3,14 +3,17 @@
 mod command;
 mod comparison;
 mod conformance;
+#[cfg(feature = "cli")]
 mod degradation;
+#[cfg(feature = "cli")]
 mod explorer;
+#[cfg(feature = "cli")]
 mod graphs;
 mod groups;
 mod incident;
 mod incident_page;
 mod own_code;
-#[path = "../tools/program.rs"]
+#[path = "../commands/program.rs"]
 mod program;
 mod remote;
 mod salvage;

@@ -37,9 +37,9 @@ fn a_seed_gives_the_same_run_everywhere() {
 
 const COURSES: [&str; 5] = [
     "quiet 1159ccffaa632136",
-    "tolerated 1b218b7bbd04cfe5",
-    "detected 1048f418552bb080",
-    "outside 4ef14667024f8ab9",
+    "tolerated c406d77babfb7f1e",
+    "detected e71b0a131b1bc36f",
+    "outside 9a8c78f61638c6ab",
     "reference 8796fbf263dc0044",
 ];
 

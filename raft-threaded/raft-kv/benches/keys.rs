@@ -1,10 +1,10 @@
 //! Instructions and time of a SET in raft-kv's state machine as the number of keys grows.
 //!
-//! `cargo bench -p raft-threaded --bench keys` prints the table, and exits with 1 if a SET among a million keys takes
+//! `cargo bench -p raft-kv --bench keys` prints the table, and exits with 1 if a SET among a million keys takes
 //! more than `MOST` percent of the instructions of a SET among a thousand. The rest of a commit does not depend on
 //! keys.
 
-#[path = "../../raft-core/benches/callgrind/mod.rs"]
+#[path = "../../../raft-core/benches/callgrind/mod.rs"]
 mod callgrind;
 
 use std::process::ExitCode;
@@ -13,7 +13,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use raft_core::EntryId;
 use raft_core::replica::{Command, StateMachine};
-use raft_threaded::kv::{Condition, Expiry, KvCommand, KvStore};
+use raft_kv::{Condition, Expiry, KvCommand, KvStore};
 
 use crate::callgrind::{instructions, profile};
 

@@ -5,26 +5,23 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use bytes::Bytes;
+use raft_core::remote::Failure;
 use raft_core::{ClusterId, Time};
+use raft_threaded::net::{Retries, TimeLimit};
+use raft_threaded::os::clock::{self, after};
+use raft_threaded::{Password, RemoteError, Retry, parse_address};
 use serde::Deserialize;
 
-/// The reason why a command has no reply.
-pub use crate::RemoteError as KvClientError;
-use crate::base::clock::{self, after, sleep};
-use crate::kv::parse::{Local, Parsed, table};
-use crate::kv::port::FULL;
-use crate::kv::port::connection::access::NOT_ASKED;
-use crate::kv::resp::{Link, Reply};
-use crate::net::dns::TimeLimit;
-use crate::net::password::Password;
-use crate::types::address::parse_address;
-use crate::types::retry::{Attempts, Failure, Retry, jitter};
+use crate::parse::{Local, Parsed, table};
+use crate::port::FULL;
+use crate::port::connection::access::NOT_ASKED;
+use crate::resp::{Link, Reply};
 
 /// The options of a [`KvClient`].
 ///
 /// ```
 /// use std::time::Duration;
-/// use raft_threaded::kv::KvClientOptions;
+/// use raft_kv::KvClientOptions;
 ///
 /// let options = KvClientOptions {
 ///     timeout: Duration::from_secs(5),
@@ -55,7 +52,7 @@ pub struct KvClientOptions {
     /// Whether the client moves on to another cluster that takes the place of its own, as after a
     /// restore or `solo`, once it has found no member of its own at any address. It cannot tell a
     /// recovered cluster from an unrelated one. A write that may have reached the former cluster
-    /// ends as [`KvClientError::Unknown`].
+    /// ends as [`RemoteError::Unknown`].
     ///
     /// Default: false. The client stays with the cluster that it has met first. A command that
     /// finds only another one fails with both ids.
@@ -89,14 +86,14 @@ impl KvClientOptions {
 /// client, and also for the writes that `RAFT.ONCE` refuses, such as `INCRBYFLOAT` and `RENAME`.
 ///
 /// ```no_run
-/// use raft_threaded::kv::{KvClient, KvClientOptions};
-/// use raft_threaded::resp::Reply;
+/// use raft_kv::{KvClient, KvClientOptions};
+/// use raft_kv::resp::Reply;
 ///
 /// let nodes = ["127.0.0.1:7001", "127.0.0.1:7002", "127.0.0.1:7003"];
 /// let mut client = KvClient::new(KvClientOptions::new(nodes));
 /// client.call(&["SET", "greeting", "hello"])?;
 /// assert_eq!(client.call(&["GET", "greeting"])?, Reply::text("hello"));
-/// # Ok::<(), raft_threaded::kv::KvClientError>(())
+/// # Ok::<(), raft_threaded::RemoteError>(())
 /// ```
 pub struct KvClient {
     options: KvClientOptions,
@@ -261,19 +258,19 @@ impl KvClient {
     ///
     /// Fails if the cluster refuses the command, or if no answer arrives in time; the error says whether the command
     /// may have taken effect.
-    pub fn call<W: AsRef<[u8]>>(&mut self, words: &[W]) -> Result<Reply, KvClientError> {
+    pub fn call<W: AsRef<[u8]>>(&mut self, words: &[W]) -> Result<Reply, RemoteError> {
         let copy = |word: &W| Bytes::copy_from_slice(word.as_ref());
         let mut parsed: Vec<Bytes> = words.iter().map(copy).collect();
         if parsed.is_empty() {
-            return Err(KvClientError::Refused("ERR no command".to_string()));
+            return Err(RemoteError::Refused("ERR no command".to_string()));
         }
         if self.connection.is_none() {
             self.check_addresses()?;
         }
         self.home.stranger = None;
         let until = after(self.options.timeout);
-        let refuse = |why: &str| Err(KvClientError::Refused(why.to_string()));
-        match table::parse(&mut parsed).map_err(KvClientError::Refused)? {
+        let refuse = |why: &str| Err(RemoteError::Refused(why.to_string()));
+        match table::parse(&mut parsed).map_err(RemoteError::Refused)? {
             Parsed::Write(_) => self.write(words, until),
             Parsed::Read(_)
             | Parsed::StaleRead(_)
@@ -288,8 +285,8 @@ impl KvClient {
                 | Local::RaftMembers
                 | Local::RaftCluster,
             ) => self.ask(words, Scope::Home, until),
-            Parsed::Program(program) if program.only_reads() => self.ask(words, Scope::Home, until),
-            Parsed::Program(_) => refuse(
+            Parsed::Routine(routine) if routine.only_reads() => self.ask(words, Scope::Home, until),
+            Parsed::Routine(_) => refuse(
                 "ERR the result of this command may change when it is repeated, and this client repeats commands: use \
                  another client",
             ),
@@ -306,9 +303,9 @@ impl KvClient {
     }
 
     /// Fails at once if an address is invalid, instead of when the other nodes are down.
-    fn check_addresses(&self) -> Result<(), KvClientError> {
+    fn check_addresses(&self) -> Result<(), RemoteError> {
         for address in &self.options.nodes {
-            parse_address(address).map_err(|error| KvClientError::Address {
+            parse_address(address).map_err(|error| RemoteError::Address {
                 address: address.clone(),
                 error,
             })?;
@@ -322,8 +319,8 @@ impl KvClient {
         words: &[W],
         scope: Scope,
         until: Time,
-    ) -> Result<Reply, KvClientError> {
-        let mut attempts = Attempts::at_query(self.options.nodes.len(), until);
+    ) -> Result<Reply, RemoteError> {
+        let mut attempts = Retries::of_query(self.options.nodes.len(), until);
         loop {
             if let Some(reply) = self.try_once(words, scope, &mut attempts)? {
                 return Ok(reply);
@@ -331,9 +328,9 @@ impl KvClient {
         }
     }
 
-    fn write<W: AsRef<[u8]>>(&mut self, words: &[W], until: Time) -> Result<Reply, KvClientError> {
+    fn write<W: AsRef<[u8]>>(&mut self, words: &[W], until: Time) -> Result<Reply, RemoteError> {
         self.sequence += 1;
-        let mut attempts = Attempts::at_command(self.options.nodes.len(), until);
+        let mut attempts = Retries::of_command(self.options.nodes.len(), until);
         loop {
             let session = self.session(until)?;
             let sequence = self.sequence.to_string();
@@ -346,14 +343,14 @@ impl KvClient {
     }
 
     /// Returns the session for writes; creates it if there is none.
-    fn session(&mut self, until: Time) -> Result<String, KvClientError> {
+    fn session(&mut self, until: Time) -> Result<String, RemoteError> {
         if let Some(session) = &self.session {
             return Ok(session.id.clone());
         }
         // A session whose registration was not answered expires on its own.
         let Reply::Bulk(session) = self.ask(&["RAFT.SESSION"], Scope::Session, until)? else {
             let strange = "ERR unexpected reply to RAFT.SESSION: is this a raft-kv node?";
-            return Err(KvClientError::Refused(strange.to_string()));
+            return Err(RemoteError::Refused(strange.to_string()));
         };
         let id = String::from_utf8_lossy(&session).into_owned();
         self.session = Some(Session {
@@ -369,10 +366,10 @@ impl KvClient {
         &mut self,
         words: &[impl AsRef<[u8]>],
         scope: Scope,
-        attempts: &mut Attempts,
-    ) -> Result<Option<Reply>, KvClientError> {
-        let Failed(failure, mut last) = match self.attempt(words, scope, attempts.until()) {
-            Ok(Reply::Error(error)) => return Err(KvClientError::Refused(error)),
+        attempts: &mut Retries,
+    ) -> Result<Option<Reply>, RemoteError> {
+        let Failed(failure, mut last) = match self.attempt(words, scope, attempts.deadline()) {
+            Ok(Reply::Error(error)) => return Err(RemoteError::Refused(error)),
             Ok(reply) => return Ok(Some(reply)),
             Err(failed) => failed,
         };
@@ -386,9 +383,9 @@ impl KvClient {
                 last = format!("{stranger}; {last}");
             }
         }
-        let next = attempts.failed(failure, clock::now(), jitter());
-        let pause = KvClientError::unless_again(next, failure, self.options.timeout, &last)?;
-        sleep(pause);
+        let pause = attempts.failed(failure, &last, self.options.timeout)?;
+        #[expect(clippy::disallowed_methods, reason = "no event ends a backoff")]
+        std::thread::sleep(pause);
         self.retries += 1;
         Ok(None)
     }
@@ -405,24 +402,24 @@ impl KvClient {
         };
         let left = clock::until(until).min(self.options.patience);
         // Sockets do not accept a timeout of zero.
-        let patience = left.max(Duration::from_millis(1));
+        let timeout = left.max(Duration::from_millis(1));
         // A connection that was idle for long may be dead, and would lose the request.
         if self.connection.is_none() || clock::now() >= self.fresh_until {
-            self.connection = Some(self.connect(&address, patience)?);
+            self.connection = Some(self.connect(&address, timeout)?);
             self.cluster = None;
         }
         if self.cluster.is_none() || !self.is_cluster_fixed {
-            self.ask_cluster(&address, patience)?;
+            self.ask_cluster(&address, timeout)?;
         }
         if scope == Scope::Session {
             self.check_session(&address)?;
         }
-        self.exchange(&address, words, patience)
+        self.exchange(&address, words, timeout)
     }
 
     /// Asks the node for its cluster. Fails if the client must not use it.
-    fn ask_cluster(&mut self, address: &str, patience: Duration) -> Result<(), Failed> {
-        let node = match self.exchange(address, &["RAFT.STATUS"], patience) {
+    fn ask_cluster(&mut self, address: &str, timeout: Duration) -> Result<(), Failed> {
+        let node = match self.exchange(address, &["RAFT.STATUS"], timeout) {
             // The command itself was not sent.
             Err(Failed(Failure::Unknown, why)) => return Err(Failed(Failure::NotDone, why)),
             status => affiliation_in(&status?),
@@ -466,12 +463,12 @@ impl KvClient {
         &mut self,
         address: &str,
         words: &[impl AsRef<[u8]>],
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Reply, Failed> {
         let Some(connection) = &mut self.connection else {
             unreachable!("it is connected");
         };
-        let reply = connection.call(words, patience);
+        let reply = connection.call(words, timeout);
         self.fresh_until = after(self.options.patience);
         match reply {
             Ok(Reply::Error(error)) => match meaning(&error) {
@@ -486,16 +483,16 @@ impl KvClient {
         }
     }
 
-    fn connect(&mut self, address: &str, patience: Duration) -> Result<Link, Failed> {
+    fn connect(&mut self, address: &str, timeout: Duration) -> Result<Link, Failed> {
         let failed = |why: String| Failed(Failure::NotDone, format!("{address}: {why}"));
-        let within = TimeLimit::strict(patience);
-        let link = Link::connect_within(address, self.options.tls_ca.as_deref(), within);
+        let within = TimeLimit::strict(timeout);
+        let link = Link::connect(address, self.options.tls_ca.as_deref(), within);
         let mut link = link.map_err(|error| failed(error.to_string()))?;
         let Some(password) = &self.options.password else {
             return Ok(link);
         };
         if self.home.cluster.is_some() {
-            match link.call(&["RAFT.CLUSTER"], patience) {
+            match link.call(&["RAFT.CLUSTER"], timeout) {
                 Ok(Reply::Bulk(found)) if found == ClusterId::NONE.to_string() => {
                     return Err(failed(
                         "NOTMEMBER the node is in no cluster yet".to_string(),
@@ -512,7 +509,7 @@ impl KvClient {
                 Err(error) => return Err(failed(error.to_string())),
             }
         }
-        match link.call(&[&b"AUTH"[..], &password.first()], patience) {
+        match link.call(&[&b"AUTH"[..], &password.first()], timeout) {
             Ok(Reply::Error(error)) if error == FULL => Err(failed(error)),
             // A server without a password refuses AUTH; that is no reason to fail.
             Ok(Reply::Error(error)) if !error.starts_with(NOT_ASKED) => {
@@ -567,14 +564,14 @@ fn is_not_understood(error: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::address::InvalidAddress;
+    use raft_threaded::InvalidAddress;
 
     #[test]
     fn an_invalid_address_fails_without_retries() {
         let mut client = KvClient::new(KvClientOptions::new(["127.0.0.1:1", "a:1,b:2"]));
         let address = "a:1,b:2".to_string();
         let error = InvalidAddress::List;
-        let expected = Err(KvClientError::Address { address, error });
+        let expected = Err(RemoteError::Address { address, error });
         assert_eq!(client.call(&["GET", "a"]), expected);
         assert_eq!(client.retries(), 0);
     }

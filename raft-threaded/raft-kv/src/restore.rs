@@ -5,11 +5,11 @@ use std::path::Path;
 use raft_core::replica::ImageError;
 use raft_core::wal::SnapshotError;
 use raft_core::{ClusterId, EntryId, NodeId};
+use raft_threaded::os::clock::since_1970;
+use raft_threaded::text::STANDARD_INPUT;
+use raft_threaded::{BackupError, read_backup, restore_backup, restore_backup_with};
 
-use crate::base::clock::since_1970;
-use crate::base::text::STANDARD_INPUT;
-use crate::kv::store::image::{copy_with_present_lifetimes, count_keys};
-use crate::{BackupError, read_backup, restore_backup, restore_backup_with};
+use crate::store::image::{copy_with_present_lifetimes, count_keys};
 
 /// The result of [`restore`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

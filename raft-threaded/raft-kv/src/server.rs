@@ -4,15 +4,14 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use raft_core::{Identity, PeerList};
+use raft_threaded::net::Endpoint;
+use raft_threaded::{
+    ClientError, PeersError, Server, ServerOptions, ServerStatus, StartError, StopError,
+};
 
-use crate::kv::port::connection::access::Access;
-use crate::kv::port::{ClientLimits, RespFront};
-use crate::kv::store::{KvQuery, KvStore};
-use crate::net::listener::listen;
-use crate::net::security::{check_client_port, check_password};
-use crate::types::error::{ClientError, StartError, StopError};
-use crate::types::status::ServerStatus;
-use crate::{PeersError, Server, ServerOptions};
+use crate::port::connection::access::Access;
+use crate::port::{ClientLimits, RespFront};
+use crate::store::{KvQuery, KvStore};
 
 /// The options of a key-value server.
 #[derive(Clone, Debug)]
@@ -37,11 +36,15 @@ impl KvOptions {
     /// If a port beyond loopback is unprotected and its network is not trusted, or if a password is
     /// the secret.
     pub fn check_ports(&self) -> Result<(), StartError> {
-        let credentials = self.server.credentials();
-        let password = self.access.password.as_ref();
-        credentials.check_peer_port(self.server.listen)?;
-        check_client_port(self.clients, password, self.access.trusts_network)?;
-        check_password(password, credentials.secret)
+        self.server.check_ports(&self.endpoint())
+    }
+
+    fn endpoint(&self) -> Endpoint {
+        Endpoint {
+            address: self.clients,
+            password: self.access.password.clone(),
+            trusts_network: self.access.trusts_network,
+        }
     }
 }
 
@@ -70,16 +73,12 @@ impl KvServer {
     /// Returns the errors of [`Self::start`].
     pub fn start_with(options: KvOptions, limits: &ClientLimits) -> Result<Self, StartError> {
         options.check_ports()?;
-        let listener = listen(options.clients, "clients")?;
+        let listener = options.endpoint().listen()?;
         let server = options.server;
         let access = options.access;
-        let has_password = access.password.is_some();
         let of_node = (server.node.request_timeout, server.log.segment_bytes);
         let front = RespFront::new(listener, access, options.clients_max, limits, of_node);
         let server = Server::start_with_front(server, KvStore::default(), front)?;
-        if has_password {
-            server.ports.warn_of_open_peer_port();
-        }
         Ok(Self { server })
     }
 
@@ -100,7 +99,7 @@ impl KvServer {
         Box::new(move || client.status())
     }
 
-    /// Returns a function that performs a linearizable read from any thread, for [`crate::serve_metrics_with_reads`].
+    /// Returns a function that performs a linearizable read from any thread, for [`raft_threaded::serve_metrics_with_reads`].
     pub fn reader(&self) -> Box<dyn Fn() -> Result<(), ClientError> + Send> {
         let client = self.server.client();
         Box::new(move || client.query(KvQuery::DbSize).map(drop))

@@ -6,12 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6};
 
 use raft_core::NodeId;
 
-use crate::base::text::{number, trimmed};
-
-/// The text is not an address at which a node can be reached. [`parse_address`] also returns the cause.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{}", EXPECTED)]
-pub struct AddressError;
+use crate::text::{number, trimmed};
 
 /// The text is not a node id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -147,16 +142,6 @@ const NAME_MAX: usize = 253;
 /// The maximum length of each part of a host name.
 const LABEL_MAX: usize = 63;
 
-/// Checks that a text is an address at which other nodes can connect to a node, in a form that [`parse_address`]
-/// accepts.
-///
-/// # Errors
-///
-/// A description of the expected format.
-pub fn check_address(text: &str) -> Result<(), AddressError> {
-    parse_address(text).map(drop).map_err(|_| AddressError)
-}
-
 /// Returns the address of a client port that a node has advertised. One that is only `:port` gets the name at which peers reach
 /// that node, if it is known.
 pub(crate) fn complete_address(advertised: &str, of_peers: Option<&String>) -> Option<String> {
@@ -226,7 +211,11 @@ pub fn parse_address(text: &str) -> Result<String, InvalidAddress> {
 }
 
 /// Parses the address that a member gets. A client may connect to `0.0.0.0`, but peers must not.
-pub(crate) fn parse_member_address(text: &str) -> Result<String, InvalidAddress> {
+///
+/// # Errors
+///
+/// As [`parse_address`], and for an address that is only for listening.
+pub fn parse_member_address(text: &str) -> Result<String, InvalidAddress> {
     let address = parse_address(text)?;
     check_not_for_listening(&address)?;
     // Resolvers also read `0` and `0.0` as 0.0.0.0.
@@ -318,6 +307,26 @@ pub fn parse_nodes(text: &str) -> Result<Vec<(NodeId, String)>, InvalidNode> {
         }
     }
     Ok(nodes)
+}
+
+/// The items in one argument of a command line. A field of the type `Vec<List<T>>` has those of each repetition.
+///
+/// Without the alias, clap's derive macro would expect a parser for single items.
+pub type List<T> = Vec<T>;
+
+/// Returns a parser for lists of these items, which [`split_list`] separates.
+///
+/// It refuses an empty list: that comes from an unset variable, and would select the default.
+pub fn list_of<T>(
+    item: fn(&str) -> Result<T, String>,
+) -> impl Fn(&str) -> Result<List<T>, String> + Clone {
+    move |text| {
+        let items = split_list(text);
+        if items.is_empty() {
+            return Err("expected a list of at least one item, found none".to_string());
+        }
+        items.iter().map(|text| item(text)).collect()
+    }
 }
 
 /// Splits a list as `raft-kv` and `raft-hosts` do. Any run of commas, semicolons, spaces and line
@@ -430,5 +439,4 @@ fn plain_host(host: &str) -> String {
 }
 
 #[cfg(test)]
-#[path = "address_tests.rs"]
 mod tests;

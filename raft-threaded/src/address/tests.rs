@@ -24,7 +24,6 @@ fn unambiguous_spellings_of_addresses_are_accepted() {
     ] {
         assert_eq!(parse_address(typed), Ok(meant.to_string()), "{typed:?}");
         assert_eq!(parse_address(meant), Ok(meant.to_string()), "{meant:?}");
-        assert_eq!(check_address(typed), Ok(()), "{typed:?}");
     }
 }
 
@@ -77,7 +76,6 @@ fn invalid_addresses_are_refused_with_the_cause() {
         let said = parse_address(typed).unwrap_err().to_string();
         assert!(said.contains(cause), "{typed:?}: {said}");
         assert!(said.starts_with("expected HOST:PORT"), "{typed:?}: {said}");
-        assert_eq!(check_address(typed), Err(AddressError), "{typed:?}");
     }
 }
 

@@ -6,11 +6,11 @@ use raft_core::replica::{SnapshotRefusal, StateMachine};
 use raft_core::wal::SnapshotError;
 use raft_core::{ClusterId, EntryId, Index, MemberChange, MembershipChange, NodeId, Term};
 
-use crate::server::client::Client;
+use crate::client::Client;
+use crate::error::ClientError;
+use crate::membership::{Force, Joiner, SoloOutcome};
+use crate::status::MemberStatus;
 use crate::storage::folder::backup::{BackupError, save_backup, save_export};
-use crate::types::error::ClientError;
-use crate::types::membership::{Force, Joiner, SoloOutcome};
-use crate::types::status::MemberStatus;
 
 impl<S: StateMachine> Client<S> {
     /// Changes the membership atomically; returns the entry with the new configuration.

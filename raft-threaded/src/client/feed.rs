@@ -1,7 +1,7 @@
 //! A copy of a node's events and members, from which all subscribers of a replica read.
 //!
-//! The thread `raft-events` updates the copies that have subscribers, and wakes these. It runs while there are any, and a host
-//! has one for all its replicas.
+//! The thread `raft-events` updates the copies that have subscribers, and wakes these. It ends soon after the last one, and a
+//! host has one for all its replicas.
 //!
 //! Invariant: the node never waits for this lock, and subscribers have only a position here, no queue.
 
@@ -17,16 +17,19 @@ use raft_core::replica::{Batch, EventLog, Filter, MachineFailure, Position, Watc
 use raft_core::{Span, Time};
 use tracing::error;
 
-use crate::base::clock;
-use crate::base::mutex::lock;
-use crate::base::threads::spawn;
+use crate::mutex::lock;
+use crate::os::clock;
 use crate::runtime::group::publisher::Update;
 use crate::runtime::group::replies::Completion;
+use crate::threads::spawn;
 
 /// The size of a batch for a subscriber.
 const BATCH_BYTES: usize = 1 << 20;
 /// The interval at which the age of the copies is checked.
 const CHECK: Duration = Duration::from_millis(250);
+/// How long a copy outlasts its subscribers, because the next poll of a remote one subscribes again. It is dropped then, or it
+/// would hold events that its node has evicted.
+const LINGER: Span = Span::from_secs(1);
 
 /// The copy, shared by a server and its clients. No code of the program runs under the lock.
 #[derive(Default)]
@@ -38,16 +41,18 @@ pub(crate) struct Feeds(Mutex<Weak<Sender<Note>>>);
 
 /// A message to the thread, about the feed with a key.
 enum Note {
-    /// Follow the feed. The function asks its node for the next update.
-    Follow(usize, Arc<Feed>, Box<dyn Fn() + Send>),
+    /// Follow the feed. The function asks its node for the update after a position.
+    Follow(usize, Arc<Feed>, Box<dyn Fn(Option<Position>) + Send>),
     /// The update; `None` if the node has stopped.
     Answered(usize, Option<Update>),
 }
 
 #[derive(Default)]
 pub(crate) struct State {
-    /// `None` before the first update.
+    /// `None` before the first update since it is followed.
     log: Option<Result<EventLog, WatchRefusal>>,
+    /// The end of that log.
+    received: Option<Position>,
     pub(crate) roster: Arc<MemberList>,
     current_until: Time,
     pub(crate) request_timeout: Option<Span>,
@@ -59,8 +64,8 @@ pub(crate) struct State {
     subscribers: usize,
     /// Whether the thread has the feed, or had it until the node stopped.
     is_followed: bool,
-    /// Whether the copy was not followed for some time since its last update.
-    is_outdated: bool,
+    /// The time until which it is followed without subscribers.
+    lingers_until: Time,
     /// Whether a subscriber has to look again even without a change.
     has_retry: bool,
 }
@@ -74,12 +79,11 @@ impl State {
 
     /// Returns whether the copy has had an update since it is followed.
     pub(crate) const fn is_known(&self) -> bool {
-        self.log.is_some() && !self.is_outdated
+        self.log.is_some()
     }
 
     pub(crate) fn log(&self) -> Result<&EventLog, WatchRefusal> {
-        let log = self.log.as_ref().filter(|_| !self.is_outdated);
-        let log = log.ok_or(WatchRefusal::CutOff)?;
+        let log = self.log.as_ref().ok_or(WatchRefusal::CutOff)?;
         log.as_ref().map_err(|refusal| *refusal)
     }
 
@@ -88,27 +92,21 @@ impl State {
         let mut roster = MemberList::clone(&self.roster);
         let before = self.log().map(EventLog::latest);
         if let Some(update) = update {
+            self.received = update.events.as_ref().ok().map(|(_, batch)| batch.end);
             let log = self.log.take().and_then(Result::ok);
             self.log = Some(update.events.map(|(start, batch)| {
                 let mut log = log.unwrap_or(EventLog::new(start));
                 log.forget(start);
-                // A node that was not asked for some time may begin again with its first event.
-                let known = log.latest();
-                let new = batch
-                    .events
-                    .into_iter()
-                    .filter(|event| event.position > known);
-                log.extend(new, batch.end);
+                log.extend(batch.events, batch.end);
                 log
             }));
             roster.cluster = update.cluster;
             roster.members = update.members.unwrap_or(roster.members);
             self.current_until = update.current_until;
-            self.is_outdated = false;
             self.request_timeout = Some(update.request_timeout);
         }
         roster.is_current =
-            clock::now() < self.current_until && !self.has_stopped && !self.is_outdated;
+            clock::now() < self.current_until && !self.has_stopped && self.is_known();
         let is_new = roster != *self.roster;
         if is_new {
             self.roster = Arc::new(roster);
@@ -141,13 +139,18 @@ impl Feeds {
         loop {
             match notes.recv_timeout(clock::until(check_at)) {
                 Ok(Note::Follow(key, feed, ask)) => {
-                    ask();
+                    ask(None);
                     followed.insert(key, (feed, ask));
                 }
-                Ok(Note::Answered(key, update)) => match followed[&key].0.take(update) {
-                    true => followed[&key].1(),
-                    false => drop(followed.remove(&key)),
-                },
+                Ok(Note::Answered(key, update)) => {
+                    let (feed, ask) = &followed[&key];
+                    if feed.take(update) {
+                        let received = lock(&feed.0).received;
+                        ask(received);
+                    } else {
+                        followed.remove(&key);
+                    }
+                }
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => return,
             }
@@ -168,17 +171,20 @@ impl Feed {
     /// Adds a subscriber. While there are any, the thread gets updates through `ask`.
     pub(crate) fn subscribe(
         self: &Arc<Self>,
-        ask: impl Fn(Completion<Update>) + Send + 'static,
+        ask: impl Fn(Option<Position>, Completion<Update>) + Send + 'static,
     ) -> io::Result<Subscription> {
         let mut state = lock(&self.0);
         if !state.is_followed {
             let thread = self.1.thread()?;
             let key = Arc::as_ptr(self).addr();
             let sender = Arc::clone(&thread);
-            let ask = move || {
+            let ask = move |received| {
                 let sender = Arc::clone(&sender);
                 let answer = move |update| drop(sender.send(Note::Answered(key, update)));
-                ask(Completion::call(move |update| answer(update.ok())));
+                ask(
+                    received,
+                    Completion::call(move |update| answer(update.ok())),
+                );
             };
             let _ = thread.send(Note::Follow(key, Arc::clone(self), Box::new(ask)));
             state.is_followed = true;
@@ -194,9 +200,9 @@ impl Feed {
         lock(&self.0).has_stopped = has_stopped;
         self.update(update);
         let mut state = lock(&self.0);
-        if state.subscribers == 0 && !has_stopped {
+        if state.subscribers == 0 && !has_stopped && state.lingers_until <= clock::now() {
             state.is_followed = false;
-            state.is_outdated = true;
+            state.log = None;
             state.update(None);
         }
         state.is_followed && !has_stopped
@@ -240,6 +246,7 @@ impl Subscription {
 
 impl Drop for Subscription {
     fn drop(&mut self) {
+        self.state().lingers_until = clock::now() + LINGER;
         self.state().subscribers -= 1;
         let _former = self.state().wakers.remove(&self.1);
     }

@@ -1,34 +1,33 @@
 //! Requests to a server in the same process that do not block.
 
-use std::fmt;
-use std::io;
 use std::sync::Arc;
 use std::time::Duration;
+use std::{fmt, io};
 
 use bytes::Bytes;
 use crossbeam_channel::TrySendError;
-use raft_core::replica::{Command, Filter, Position, Serial, SessionId, Stale, StateMachine};
+use raft_core::replica::{
+    Command, Filter, Position, Serial, SessionId, Setting, Stale, StateMachine,
+};
 use raft_core::wal::{Chunk, SnapshotError};
 use raft_core::{
     ClusterId, Consistency, EntryId, MemberChange, MembershipChange, NodeId, Outcome, Term,
 };
 
-use crate::base::slot::Slot;
-use crate::runtime::group::calls::{Call, FormationCall};
+use crate::client::feed::Subscription;
+use crate::client::handle::ServerHandle;
+use crate::client::pending::Pending;
+use crate::client::session::AsyncSession;
+use crate::client::watch::{Local, Source, Watch, WatchError};
+use crate::error::ClientError;
+use crate::membership::{Force, Joiner, Move, SoloOutcome};
+use crate::ports::Counts;
+use crate::runtime::group::calls::{Call, PeersCall};
 use crate::runtime::group::replies::{Completion, Waiter};
 use crate::runtime::leadership::{LeadershipEvents, reports};
-use crate::runtime::request::{
-    AdminOp, AdminOutcome, LeaderOp, LocalOp, MemberOp, Request, Setting,
-};
-use crate::server::client::pending::Pending;
-use crate::server::client::session::AsyncSession;
-use crate::server::client::watch::{Local, Source, Watch, WatchError};
-use crate::server::feed::Subscription;
-use crate::server::ports::Counts;
-use crate::server::start::ServerHandle;
-use crate::types::error::ClientError;
-use crate::types::membership::{Force, Joiner, Move, SoloOutcome};
-use crate::types::status::ServerStatus;
+use crate::runtime::request::{AdminOp, AdminOutcome, LeaderOp, LocalOp, MemberOp, Request};
+use crate::status::ServerStatus;
+use crate::threads::slot::Slot;
 
 /// Returns a function that takes `$value` from the only outcome that a request can have, which `$what` describes.
 macro_rules! reader {
@@ -71,7 +70,7 @@ const TRANSFERRED: fn(AdminOutcome) -> Term =
 /// thread that waits. If calls of your state machine take long there, use [`Client::submit`](crate::Client::submit). The
 /// servers start with a request when it is awaited or dropped, or at the latest with their next heartbeat.
 pub struct AsyncClient<S: StateMachine> {
-    pub(in crate::server) handle: ServerHandle<S>,
+    pub(crate) handle: ServerHandle<S>,
     /// Whether the caller waits for each request at once. A request that it cannot wait for is then not sent.
     pub(super) blocks: bool,
 }
@@ -183,8 +182,8 @@ impl<S: StateMachine> AsyncClient<S> {
         S: StateMachine<Command: Send, Query: Send, Reply: Send> + 'static,
     {
         let calls = self.handle.calls.clone();
-        self.handle.feed.subscribe(move |answer| {
-            calls.send(Call::Publish(answer));
+        self.handle.feed.subscribe(move |received, answer| {
+            calls.send(Call::Publish(received, answer));
         })
     }
 
@@ -348,9 +347,9 @@ impl<S: StateMachine> AsyncClient<S> {
     /// Makes a call about the list of peers.
     pub(crate) fn formation<T: Send + 'static>(
         &self,
-        call: impl FnOnce(Completion<T>) -> FormationCall,
+        call: impl FnOnce(Completion<T>) -> PeersCall,
     ) -> Pending<T> {
-        self.send(|done| Call::Formation(call(done)))
+        self.send(|done| Call::Peers(call(done)))
     }
 
     /// Changes a setting of the server.

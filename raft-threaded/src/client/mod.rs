@@ -1,7 +1,11 @@
 //! Clients of a server in the same process. [`Client`] blocks; it and the others are built on [`futures`].
 
 mod admin;
+#[cfg(test)]
+mod counter;
+pub(crate) mod feed;
 pub(crate) mod futures;
+pub(crate) mod handle;
 pub(crate) mod pending;
 pub(crate) mod processors;
 pub(crate) mod queue;
@@ -15,14 +19,14 @@ use std::time::Duration;
 use raft_core::replica::{Command, Filter, Position, Serial, SessionId, Stale, StateMachine};
 use raft_core::{Consistency, Term};
 
+use crate::client::futures::AsyncClient;
+use crate::client::handle::ServerHandle;
+use crate::client::queue::Queue;
+use crate::client::session::Session;
+use crate::client::watch::Watch;
+use crate::error::ClientError;
 use crate::runtime::group::replies::Completion;
-use crate::server::client::futures::AsyncClient;
-use crate::server::client::queue::Queue;
-use crate::server::client::session::Session;
-use crate::server::client::watch::Watch;
-use crate::server::start::ServerHandle;
-use crate::types::error::ClientError;
-use crate::types::status::ServerStatus;
+use crate::status::ServerStatus;
 
 /// A handle to a [`crate::Server`] in this process. Calls block, except [`Client::submit`], [`Client::queue`] and those of
 /// [`Client::to_async`].
@@ -157,7 +161,7 @@ impl<S: StateMachine> Client<S> {
         self.requests.end_session(session).wait().map(drop)
     }
 
-    /// Replicates a command of a session; [`raft_core::replica::ClientSession`] assigns the serial numbers.
+    /// Replicates a command of a session; the caller assigns the serial numbers.
     ///
     /// # Errors
     ///

@@ -5,10 +5,10 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use crate::base::serving::Service;
-use crate::base::slot::Outcome;
+use crate::error::ClientError;
 use crate::runtime::main_loop::shared::SharedThread;
-use crate::types::error::ClientError;
+use crate::threads::serving::Service;
+use crate::threads::slot::Outcome;
 
 /// A request that is under way. Await it on any executor, or block the thread with [`Pending::wait`].
 ///
@@ -107,8 +107,8 @@ mod tests {
     use mio::{Poll as Poller, Token};
 
     use super::*;
-    use crate::base::inbox::Wakeup;
-    use crate::base::slot::Slot;
+    use crate::threads::inbox::Wakeup;
+    use crate::threads::slot::Slot;
 
     fn pending() -> (Arc<SharedThread>, Pending<u8>, Poller) {
         let poller = Poller::new().unwrap();

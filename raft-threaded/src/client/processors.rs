@@ -4,11 +4,11 @@ use raft_core::replica::{Call, EnqueueError, MachineFailure, Processors, ReplyEr
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::client::Client;
+use crate::client::futures::AsyncClient;
+use crate::client::pending::Pending;
+use crate::error::ClientError;
 use crate::runtime::group::calls;
-use crate::server::client::Client;
-use crate::server::client::futures::AsyncClient;
-use crate::server::client::pending::Pending;
-use crate::types::error::ClientError;
 
 /// Reasons why a call of a processor has no result.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

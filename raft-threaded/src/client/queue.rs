@@ -6,10 +6,10 @@ use std::sync::Arc;
 use crossbeam_channel::{Receiver, unbounded};
 use raft_core::replica::StateMachine;
 
-use crate::base::serving::WOULD_DEADLOCK;
+use crate::client::Client;
+use crate::error::ClientError;
 use crate::runtime::group::replies::{Completion, Replies};
-use crate::server::client::Client;
-use crate::types::error::ClientError;
+use crate::threads::serving::WOULD_DEADLOCK;
 
 /// Number of submitted commands after which the server is woken even if the caller does not wait. It is below the
 /// capacity of the server's inbox, so that an idle server rejects no commands.
@@ -137,10 +137,10 @@ mod tests {
     use raft_core::{Boot, GroupId, StorageId};
 
     use super::*;
-    use crate::base::inbox::{self, Inbox, Wakeup};
+    use crate::client::counter::Counter;
+    use crate::client::handle::ServerHandle;
     use crate::runtime::group::calls::{Call, CallOutlet};
-    use crate::server::counter::Counter;
-    use crate::server::start::ServerHandle;
+    use crate::threads::inbox::{self, Inbox, Wakeup};
 
     /// A server with a bounded inbox that reads it only when woken.
     struct Subject {

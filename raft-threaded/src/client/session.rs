@@ -14,15 +14,15 @@ use raft_core::replica::{Position, RequestError, StateMachine};
 use raft_core::{Rejection, Time};
 use tracing::warn;
 
-use crate::base::clock::{self, after, sleep};
-use crate::base::timer::Timer;
 #[cfg(doc)]
-use crate::server::client::Client;
-use crate::server::client::futures::AsyncClient;
-use crate::server::client::pending::Pending;
-use crate::server::client::session_pool::{Place, SessionPool};
-use crate::types::error::ClientError;
-use crate::types::retry::{Attempts, Failure, Next, jitter};
+use crate::client::Client;
+use crate::client::futures::AsyncClient;
+use crate::client::pending::Pending;
+use crate::client::session_pool::{Place, SessionPool};
+use crate::error::ClientError;
+use crate::error::retry::{Attempts, Failure, Next, jitter};
+use crate::os::clock::{self, after, sleep};
+use crate::threads::timer::Timer;
 
 /// A client whose commands take effect at most once despite lost messages and changes of leader. Each command is
 /// retried until it is answered or the timeout has passed.

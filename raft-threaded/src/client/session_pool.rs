@@ -9,13 +9,13 @@ use std::sync::{Arc, Mutex};
 
 use raft_core::replica::{ClientSession, Serial, SessionId, StateMachine};
 
-use crate::base::mutex::lock;
+use crate::client::futures::AsyncClient;
+use crate::client::pending::Pending;
+use crate::error::ClientError;
+use crate::mutex::lock;
 use crate::runtime::group::calls::Call;
 use crate::runtime::group::replies::{Completion, Waiter};
 use crate::runtime::request::Request;
-use crate::server::client::futures::AsyncClient;
-use crate::server::client::pending::Pending;
-use crate::types::error::ClientError;
 
 #[derive(Clone, Default)]
 pub(super) struct SessionPool(Arc<Mutex<State>>);

@@ -13,11 +13,11 @@ use std::time::Duration;
 use raft_core::Time;
 use raft_core::replica::{Batch, Command, Emitted, Filter, Position, WatchRefusal};
 
-use crate::base::clock::{self, after};
-use crate::base::serving::{Service, WOULD_DEADLOCK};
-use crate::base::slot::block_on;
-use crate::server::client::pending::Pending;
-use crate::server::feed::Subscription;
+use crate::client::feed::Subscription;
+use crate::client::pending::Pending;
+use crate::os::clock::{self, after};
+use crate::threads::serving::{Service, WOULD_DEADLOCK};
+use crate::threads::slot::block_on;
 
 /// The reason why a subscriber got no event. It stays usable.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use raft_core::groups::{GroupHosts, ProcedureError, Report};
 use raft_core::{GroupId, NodeId};
 
-use crate::types::host_error::HostError;
-use crate::types::remote_error::RemoteError;
+use crate::error::host::HostError;
+use crate::error::remote::RemoteError;
 
 /// Reasons why a call of a [`HostAdmin`](crate::HostAdmin) or of [`RemoteHosts`](crate::RemoteHosts) has not succeeded. A part of
 /// its work may be done, and the call can be repeated.

@@ -1,24 +1,23 @@
 //! Names of the operations that errors and log lines recommend.
 //!
-//! A program that embeds this crate offers its calls, and `raft-kv` its commands. Only this module chooses between
-//! them.
+//! They are the calls of this crate, unless the program has names of its own, such as commands.
 
 use std::fmt;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::OnceLock;
 
 use raft_core::NodeId;
 
-/// Whether operators of this process have the commands of `raft-kv`.
-static HAS_COMMANDS: AtomicBool = AtomicBool::new(false);
+static NAMES: OnceLock<fn(Advised) -> String> = OnceLock::new();
 
-/// Makes errors and log lines of this process name the commands of `raft-kv` instead of the calls of this crate.
-pub fn name_commands() {
-    HAS_COMMANDS.store(true, Ordering::Relaxed);
+/// Makes the errors and log lines of this process recommend the program's own commands and flags
+/// instead of the calls of this crate. Only the first call has an effect.
+pub fn name_operations(name: fn(Advised) -> String) {
+    NAMES.get_or_init(|| name);
 }
 
-/// An operation that solves a problem. Its `Display` is the name in backquotes.
+/// An operation that an error or a log line recommends. Its `Display` is the name in backquotes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Advised {
+pub enum Advised {
     /// Create the folders of a new cluster.
     CreateFolders,
     /// Create the folder of a node that waits to be attached.
@@ -27,19 +26,27 @@ pub(crate) enum Advised {
     StartJoiner(NodeId),
     /// Create a cluster with a waiting node.
     Init,
+    /// Add nodes to the cluster.
     Attach,
     /// Attach this node, as told to an operator who has not done it before.
     AttachNode(NodeId),
+    /// Remove nodes from the cluster.
     Detach,
+    /// Put an empty store in the place of a member's lost one.
     Replace,
+    /// Turn a voter into a learner.
     Demote,
+    /// Delete all data of a node.
     Reset,
+    /// Set the address of a member.
     Move,
     /// Set the address of this node, as told to an operator who has not done it before.
     MoveNode(NodeId),
     /// Set the address of this node, which has no leader, at another one.
     MoveFromMember(NodeId),
+    /// List the members.
     Members,
+    /// Recover what is readable from a damaged log.
     Salvage,
     /// Set the memory for clients.
     ClientMemory,
@@ -54,38 +61,6 @@ pub(crate) enum Advised {
 }
 
 impl Advised {
-    fn command(self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let command: &str = match self {
-            Self::StartJoiner(node) => {
-                &format!("`raft-kv serve --join --id {node}` and an empty --data folder")
-            }
-            Self::AttachNode(node) => {
-                &format!("`raft-kv attach --to CLIENT-ADDRESS-OF-A-MEMBER {node}=HOST:PEER-PORT`")
-            }
-            Self::MoveFromMember(node) => {
-                &format!("`raft-kv move --to CLIENT-ADDRESS-OF-A-MEMBER {node}=HOST:PEER-PORT`")
-            }
-            Self::MoveNode(node) => &format!("`raft-kv move {node}=HOST:PEER-PORT`"),
-            Self::CreateFolders => "`raft-kv init`",
-            Self::CreateJoiner => "`raft-kv serve --join --id N`",
-            Self::Init => "`raft-kv init --to`",
-            Self::Attach => "`raft-kv attach`",
-            Self::Detach => "`raft-kv detach`",
-            Self::Replace => "`raft-kv replace`",
-            Self::Demote => "`raft-kv demote`",
-            Self::Reset => "`raft-kv reset`",
-            Self::Move => "`raft-kv move`",
-            Self::Members => "`raft-kv members`",
-            Self::Salvage => "`raft-kv wal salvage`",
-            Self::ClientMemory => "`--client-memory-mib`",
-            Self::Encrypt => "`--tls-ca`",
-            Self::Secret => "`--secret-file`, which `raft-kv secret FILE` creates",
-            Self::Password => "`--require-pass-file`",
-            Self::TrustNetwork => "`--trusted-network`",
-        };
-        f.write_str(command)
-    }
-
     const fn call(self) -> &'static str {
         match self {
             Self::CreateFolders => "`init`",
@@ -112,10 +87,9 @@ impl Advised {
 
 impl fmt::Display for Advised {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if HAS_COMMANDS.load(Ordering::Relaxed) {
-            self.command(f)
-        } else {
-            f.write_str(self.call())
+        match NAMES.get() {
+            Some(name) => f.write_str(&name(*self)),
+            None => f.write_str(self.call()),
         }
     }
 }

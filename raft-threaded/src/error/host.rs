@@ -3,7 +3,7 @@
 use raft_core::GroupId;
 use raft_core::groups::GroupsError;
 
-use crate::types::error::ClientError;
+use crate::error::ClientError;
 
 /// Reasons why a request to a [`Host`](crate::Host) has failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -1,5 +1,13 @@
 //! Errors of servers and clients.
 
+pub(crate) mod admin;
+pub(crate) mod advice;
+pub(crate) mod host;
+pub(crate) mod orders;
+pub(crate) mod peers;
+pub(crate) mod remote;
+pub(crate) mod retry;
+
 use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -8,18 +16,16 @@ use raft_core::replica::{ImageError, MachineFailure, RequestError, SnapshotRefus
 use raft_core::wal::{DiskError, RecoveryError, SnapshotError};
 use raft_core::{ClusterId, HaltReason, Index, NodeId, Rejection, RestoreError};
 
-use crate::base::advice::Advised;
-use crate::base::disk_limit::{DiskLimit, explained};
-use crate::base::random::NoRandomness;
-use crate::base::serving::WOULD_DEADLOCK;
-use crate::types::address::InvalidAddress;
-use crate::types::membership::MoveError;
-use crate::types::retry::{Failure, Retry};
+use crate::address::InvalidAddress;
+use crate::error::advice::Advised;
+use crate::error::retry::{Failure, Retry};
+use crate::membership::MoveError;
+use crate::os::disk_limit::{DiskLimit, explained};
+use crate::os::random::NoRandomness;
+use crate::threads::serving::WOULD_DEADLOCK;
 
-/// The temporary folder of an import, inside the data folder.
-pub(crate) const IMPORTING: &str = "unfinished-import";
-/// The temporary folder of a salvage or a restore.
-pub(crate) const SALVAGING: &str = "salvaging";
+pub(crate) use raft_core::wal::{IMPORTING, SALVAGING};
+
 /// The file that a salvage or a restore keeps while it moves its store into the data folder.
 pub(crate) const SALVAGING_MOVES: &str = "salvaging/moves";
 
@@ -356,8 +362,10 @@ pub enum StopError {
     /// The log failed.
     #[error("the log failed and nothing was acknowledged since then: {0}; {next}", next = after(.0))]
     Log(DiskError),
-    /// A thread of the server panicked, which is a bug.
-    #[error("the {thread} thread panicked; please report this")]
+    /// A thread of the server panicked, which is a bug of this crate or of a [front](crate::front).
+    #[error(
+        "the {thread} thread panicked; please report this, unless it was in a `Front` of yours"
+    )]
     Panicked {
         /// The name of the thread.
         thread: &'static str,
@@ -561,7 +569,8 @@ impl ClientError {
     }
 
     /// Returns what the error says about the attempt.
-    pub(crate) const fn failure(&self) -> Failure {
+    #[must_use]
+    pub const fn failure(&self) -> Failure {
         match self {
             Self::Request(error) => Failure::of(error),
             Self::Overloaded => Failure::NotDone,

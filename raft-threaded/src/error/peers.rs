@@ -2,8 +2,8 @@
 
 use raft_core::PeerListError;
 
-use crate::types::address::InvalidAddress;
-use crate::types::error::ClientError;
+use crate::address::InvalidAddress;
+use crate::error::ClientError;
 
 /// Reasons why a server has not taken a list of peers.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

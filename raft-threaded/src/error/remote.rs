@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use raft_core::remote::TaskError;
 
-use crate::types::address::InvalidAddress;
-use crate::types::retry::{Failure, Next, Retry};
+use crate::address::InvalidAddress;
+use crate::error::retry::Retry;
 
 /// The reason why a command or query has no reply.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -53,19 +53,6 @@ impl RemoteError {
             Self::Unknown { .. } => Retry::IfIdempotent,
             Self::Address { .. } | Self::Refused(_) | Self::ReplyLost(_) => Retry::Never,
         }
-    }
-
-    /// Returns the pause before the next attempt, or the error if there is none.
-    pub(crate) fn unless_again(
-        next: Next,
-        failure: Failure,
-        timeout: Duration,
-        last: &str,
-    ) -> Result<Duration, Self> {
-        let pause = next
-            .pause_or(failure, || last.to_string())
-            .map_err(|error| Self::of(error, timeout))?;
-        Ok(Duration::from(pause))
     }
 
     pub(crate) fn of(error: TaskError, timeout: Duration) -> Self {

@@ -3,8 +3,6 @@
 pub(crate) use raft_core::remote::Failure;
 pub(crate) use raft_core::remote::internal::{Attempts, Next};
 
-use crate::base::random::random;
-
 /// Whether a request may be sent again after an error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Retry {
@@ -18,7 +16,9 @@ pub enum Retry {
 }
 
 impl Retry {
-    pub(crate) const fn after(failure: Failure) -> Self {
+    /// Returns the rule after an attempt that has failed in this way.
+    #[must_use]
+    pub const fn after(failure: Failure) -> Self {
         if matches!(failure, Failure::NotDone | Failure::NotHere) {
             Self::Safe
         } else if failure.is_in_doubt() {
@@ -31,5 +31,5 @@ impl Retry {
 
 /// Returns a random number for the pause between two attempts.
 pub(crate) fn jitter() -> u64 {
-    random().map_or(0, |draw| (draw >> 64) as u64)
+    getrandom::u64().unwrap_or(0)
 }

@@ -5,28 +5,20 @@
 //! Start at [the index of the manual](../../raft_core/guide/index.html).
 #![allow(rustdoc::redundant_explicit_links, reason = "a forge needs them")]
 
-/// [clients]: crate::guide::clients
 /// [core]: ../../../raft_core/guide/changelog/index.html
 /// [finalizing]: ../../../raft_core/guide/compatibility/index.html#finalizing-an-upgrade
+/// [kv]: ../../../raft_kv/guide/changelog/index.html
+/// [kv-installation]: ../../../raft_kv/guide/changelog/index.html#installation
 /// [lock]: crate::guide::operations#the-lock-of-a-data-folder
 /// [names]: crate::guide::remote_clients#finding-the-servers
 /// [room]: crate::guide::operations#room-for-data
-/// [secure]: crate::guide::procedures#secure-a-running-cluster
+/// [secure]: ../../../raft_kv/guide/procedures/index.html#secure-a-running-cluster
 /// [upgrading]: ../../../raft_core/guide/compatibility/index.html#upgrading
 #[doc = ""]
 #[doc = include_str!("../../CHANGELOG.md")]
 pub mod changelog {}
 
-/// [pipes]: crate::guide::raft_kv#files-and-pipes
-/// [procedures]: crate::guide::procedures
-/// [reasons]: crate::guide::procedures#check-the-cluster
-/// [salvage]: crate::guide::procedures#salvage-damaged-logs
-/// [waits]: ../../../raft_core/guide/forming/index.html#after-an-import-or-a-restore
-#[doc = ""]
-#[doc = include_str!("../../docs/backups.md")]
-pub mod backups {}
-
-/// [method]: crate::guide::benchmarks_kv#method
+/// [method]: ../../../raft_kv/guide/benchmarks_kv/index.html#method
 /// [watching]: crate::guide::watching
 /// [`RemoteClient`]: crate::guide::remote_clients
 #[doc = ""]
@@ -34,18 +26,12 @@ pub mod backups {}
 pub mod benchmarks_clients {}
 
 /// [host-costs]: crate::guide::files#raft-threadedbencheshost-coststxt
-/// [method]: crate::guide::benchmarks_kv#method
+/// [method]: ../../../raft_kv/guide/benchmarks_kv/index.html#method
 /// [tikv]: crate::guide::files#raft-threadedbencheshostssrcnodetikvmodrs
 /// [`Host`]: crate::guide::hosts
 #[doc = ""]
 #[doc = include_str!("../../docs/benchmarks-hosts.md")]
 pub mod benchmarks_hosts {}
-
-/// [computed-commands]: crate::guide::commands#computed-commands
-/// [costs]: crate::guide::files#raft-threadedbenchescoststxt
-#[doc = ""]
-#[doc = include_str!("../../docs/benchmarks-kv.md")]
-pub mod benchmarks_kv {}
 
 /// [back-up-and-restore]: crate::guide::operating_hosts#back-up-and-restore
 /// [custom-transports]: crate::guide::embedding#custom-transports
@@ -57,13 +43,15 @@ pub mod benchmarks_kv {}
 /// [`AsyncRemoteClient`]: crate::AsyncRemoteClient
 /// [`AsyncSession`]: crate::AsyncSession
 /// [`Client`]: crate::guide::embedding#clients
+/// [`Engine`]: ../../../raft_core/guide/engine/index.html
 /// [`Groups`]: ../../../raft_core/guide/many_groups/index.html
 /// [`HostAdmin`]: crate::guide::operating_hosts
 /// [`Host`]: crate::guide::hosts
-/// [`KvClient`]: crate::guide::raft_kv#sessions
+/// [`front`]: crate::front
+/// [`KvClient`]: ../../../raft_kv/guide/raft_kv/index.html#sessions
 /// [`Node`]: ../../../raft_core/guide/driving/index.html
 /// [`Queue`]: crate::Queue
-/// [`raft-kv`]: crate::guide::raft_kv
+/// [`raft-kv`]: ../../../raft_kv/guide/raft_kv/index.html
 /// [`remote::Client`]: raft_core::remote
 /// [`RemoteAdmin`]: crate::guide::remote_clients#administration
 /// [`RemoteClient`]: crate::guide::remote_clients
@@ -76,24 +64,6 @@ pub mod benchmarks_kv {}
 #[doc = include_str!("../../docs/choosing.md")]
 pub mod choosing {}
 
-/// [expiry]: crate::guide::commands#expiry
-/// [sessions]: crate::guide::raft_kv#sessions
-/// [`/ready`]: crate::guide::monitoring#health-checks
-#[doc = ""]
-#[doc = include_str!("../../docs/clients.md")]
-pub mod clients {}
-
-/// [agree]: crate::guide::procedures#enable-new-features
-/// [versions]: ../../../raft_core/guide/compatibility/index.html#finalizing-an-upgrade
-/// [clusters-on-several-machines]: crate::guide::raft_kv#clusters-on-several-machines
-/// [limits]: crate::guide::scripts#limits
-/// [quota]: crate::guide::operations#room-for-data
-/// [scripts]: crate::guide::scripts
-/// [`raft-kv`]: crate::guide::raft_kv
-#[doc = ""]
-#[doc = include_str!("../../docs/commands.md")]
-pub mod commands {}
-
 /// [async_service]: crate::guide::examples::async_service
 /// [big_state]: crate::guide::examples::big_state
 /// [client-handles]: crate::guide::choosing#client-handles
@@ -105,6 +75,7 @@ pub mod commands {}
 /// [forming]: ../../../raft_core/guide/forming/index.html
 /// [host-transports]: crate::guide::hosts#custom-transports
 /// [http]: crate::guide::examples::http
+/// [line_protocol]: crate::guide::examples::line_protocol
 /// [importing]: crate::guide::importing
 /// [job_queue]: crate::guide::examples::job_queue
 /// [leases]: ../../../raft_core/guide/reads/index.html#leases
@@ -122,6 +93,7 @@ pub mod commands {}
 /// [time]: ../../../raft_core/guide/state_machine/index.html#time
 /// [simulated_client]: crate::guide::examples::simulated_client
 /// [tokio_client]: crate::guide::examples::tokio_client
+/// [tokio_member]: crate::guide::examples::tokio_member
 /// [`AsyncSession`]: crate::AsyncSession
 /// [`canonical_image`]: raft_core::replica::StateMachine::canonical_image
 /// [`Client`]: crate::Client
@@ -191,20 +163,20 @@ pub mod importing {}
 #[doc = include_str!("../../docs/incidents.md")]
 pub mod incidents {}
 
-/// [authority]: crate::guide::procedures#replace-the-authority
+/// [authority]: ../../../raft_kv/guide/procedures/index.html#replace-the-authority
 /// [back-in-time]: crate::guide::operations#a-disk-that-went-back-in-time
 /// [different-data]: crate::guide::operations#different-data-on-the-nodes
 /// [find-the-groups-that-take-the-space]: crate::guide::hosts#find-the-groups-that-take-the-space
-/// [full-disk]: crate::guide::procedures#free-a-full-disk
+/// [full-disk]: ../../../raft_kv/guide/procedures/index.html#free-a-full-disk
 /// [incident]: crate::guide::incidents
 /// [lock]: crate::guide::operations#the-lock-of-a-data-folder
-/// [lost-disk]: crate::guide::procedures#replace-a-lost-disk
-/// [move]: crate::guide::procedures#move-a-node
-/// [renew]: crate::guide::procedures#renew-a-certificate
+/// [lost-disk]: ../../../raft_kv/guide/procedures/index.html#replace-a-lost-disk
+/// [move]: ../../../raft_kv/guide/procedures/index.html#move-a-node
+/// [renew]: ../../../raft_kv/guide/procedures/index.html#renew-a-certificate
 /// [secret]: crate::guide::operations#the-secret
 /// [repair]: crate::guide::operations#repair
 /// [requirements]: crate::guide::operations#requirements
-/// [salvage]: crate::guide::procedures#salvage-damaged-logs
+/// [salvage]: ../../../raft_kv/guide/procedures/index.html#salvage-damaged-logs
 /// [types-that-change]: crate::guide::upgrades#types-that-change
 /// [waiting]: ../../../raft_core/guide/forming/index.html#a-node-that-waits
 /// [upgrading]: ../../../raft_core/guide/compatibility/index.html#upgrading
@@ -213,14 +185,14 @@ pub mod incidents {}
 pub mod log_messages {}
 
 /// [administration]: crate::guide::embedding#administration
-/// [agree]: crate::guide::procedures#enable-new-features
-/// [alerts]: crate::guide::files#raft-threadeddeployalertsyaml
+/// [agree]: ../../../raft_kv/guide/procedures/index.html#enable-new-features
+/// [alerts]: crate::guide::files#raft-threadedraft-kvdeployalertsyaml
 /// [back-in-time]: crate::guide::operations#a-disk-that-went-back-in-time
 /// [different-data]: crate::guide::operations#different-data-on-the-nodes
 /// [disks]: crate::guide::operations#full-or-stalled-disks
 /// [find-the-groups-that-take-the-space]: crate::guide::hosts#find-the-groups-that-take-the-space
 /// [log-messages]: crate::guide::log_messages
-/// [reasons]: crate::guide::procedures#check-the-cluster
+/// [reasons]: ../../../raft_kv/guide/procedures/index.html#check-the-cluster
 /// [room]: crate::guide::operations#room-for-data
 /// [the-default-quota]: crate::guide::operations#the-default-quota
 #[doc = ""]
@@ -239,101 +211,46 @@ pub mod monitoring {}
 #[doc = include_str!("../../docs/operating-hosts.md")]
 pub mod operating_hosts {}
 
-/// [access]: crate::guide::raft_kv#access-control
+/// [access]: ../../../raft_kv/guide/raft_kv/index.html#access-control
 /// [administration]: crate::guide::embedding#administration
 /// [all-addresses]: ../../../raft_core/guide/forming/index.html#change-all-addresses
-/// [authority]: crate::guide::procedures#replace-the-authority
-/// [change-secret]: crate::guide::procedures#change-the-secret
-/// [delete]: crate::guide::procedures#delete-data-when-there-is-no-room
-/// [encrypt]: crate::guide::procedures#turn-on-encryption
-/// [full-disk]: crate::guide::procedures#free-a-full-disk
+/// [authority]: ../../../raft_kv/guide/procedures/index.html#replace-the-authority
+/// [change-secret]: ../../../raft_kv/guide/procedures/index.html#change-the-secret
+/// [delete]: ../../../raft_kv/guide/procedures/index.html#delete-data-when-there-is-no-room
+/// [encrypt]: ../../../raft_kv/guide/procedures/index.html#turn-on-encryption
+/// [full-disk]: ../../../raft_kv/guide/procedures/index.html#free-a-full-disk
 /// [incident]: crate::guide::incidents
-/// [leases]: crate::guide::raft_kv#leases
-/// [limits]: crate::guide::commands#limits
-/// [lost-disk]: crate::guide::procedures#replace-a-lost-disk
-/// [majority]: crate::guide::backups#continue-after-the-loss-of-a-majority
-/// [reasons]: crate::guide::procedures#check-the-cluster
-/// [renew]: crate::guide::procedures#renew-a-certificate
+/// [leases]: ../../../raft_kv/guide/raft_kv/index.html#leases
+/// [limits]: ../../../raft_kv/guide/commands/index.html#limits
+/// [lost-disk]: ../../../raft_kv/guide/procedures/index.html#replace-a-lost-disk
+/// [majority]: ../../../raft_kv/guide/backups/index.html#continue-after-the-loss-of-a-majority
+/// [reasons]: ../../../raft_kv/guide/procedures/index.html#check-the-cluster
+/// [renew]: ../../../raft_kv/guide/procedures/index.html#renew-a-certificate
 /// [reserve]: ../../../raft_core/guide/log_format/index.html#a-full-disk
-/// [restore]: crate::guide::backups#restore-a-backup
-/// [salvage]: crate::guide::procedures#salvage-damaged-logs
-/// [secure]: crate::guide::procedures#secure-a-running-cluster
+/// [restore]: ../../../raft_kv/guide/backups/index.html#restore-a-backup
+/// [salvage]: ../../../raft_kv/guide/procedures/index.html#salvage-damaged-logs
+/// [secure]: ../../../raft_kv/guide/procedures/index.html#secure-a-running-cluster
 /// [space]: ../../../raft_core/guide/log_format/index.html#disk-space
-/// [wrong-data]: crate::guide::procedures#replace-a-node-with-wrong-data
+/// [wrong-data]: ../../../raft_kv/guide/procedures/index.html#replace-a-node-with-wrong-data
 /// [large-states]: ../../../raft_core/guide/snapshots/index.html#large-states
 #[doc = ""]
 #[doc = include_str!("../../docs/operations.md")]
 pub mod operations {}
 
-/// [change-the-secret]: crate::guide::procedures#change-the-secret
-/// [change-the-password]: crate::guide::procedures#change-the-password
+/// [change-the-secret]: ../../../raft_kv/guide/procedures/index.html#change-the-secret
+/// [change-the-password]: ../../../raft_kv/guide/procedures/index.html#change-the-password
 /// [forming]: ../../../raft_core/guide/forming/index.html
-/// [move-a-node]: crate::guide::procedures#move-a-node
-/// [replace-the-authority]: crate::guide::procedures#replace-the-authority
+/// [move-a-node]: ../../../raft_kv/guide/procedures/index.html#move-a-node
+/// [replace-the-authority]: ../../../raft_kv/guide/procedures/index.html#replace-the-authority
 /// [room-for-data]: crate::guide::operations#room-for-data
 /// [timeouts]: crate::guide::embedding#timeouts
 /// [troubles]: crate::guide::monitoring#troubles
-/// [turn-on-encryption]: crate::guide::procedures#turn-on-encryption
+/// [turn-on-encryption]: ../../../raft_kv/guide/procedures/index.html#turn-on-encryption
 /// [`Options`]: raft_core::Options
 /// [log-size]: crate::guide::operations#log-size
 #[doc = ""]
 #[doc = include_str!("../../docs/options.md")]
 pub mod options {}
-
-/// [access-control]: crate::guide::raft_kv#access-control
-/// [all-addresses]: ../../../raft_core/guide/forming/index.html#change-all-addresses
-/// [automatic]: ../../../raft_core/guide/forming/index.html#replace-a-lost-disk
-/// [backup]: crate::guide::backups#take-a-backup
-/// [certify]: crate::guide::files#raft-threadeddeploycertifysh
-/// [changing-options]: crate::guide::options
-/// [compatibility]: ../../../raft_core/guide/compatibility/index.html#upgrading
-/// [different-data]: crate::guide::operations#different-data-on-the-nodes
-/// [disks]: crate::guide::operations#full-or-stalled-disks
-/// [encryption]: crate::guide::operations#encryption
-/// [file-permissions]: crate::guide::operations#file-permissions
-/// [incidents]: crate::guide::incidents
-/// [leader]: crate::guide::operations#choosing-the-leader
-/// [learners]: ../../../raft_core/guide/membership/index.html#learners
-/// [majority]: crate::guide::backups#continue-after-the-loss-of-a-majority
-/// [repair]: crate::guide::operations#repair
-/// [requirements]: crate::guide::operations#requirements
-/// [restore]: crate::guide::backups#restore-a-backup
-/// [room]: crate::guide::operations#room-for-data
-/// [service]: crate::guide::files#raft-threadeddeployraft-kvservice
-/// [the-default-quota]: crate::guide::operations#the-default-quota
-/// [verdict]: crate::guide::monitoring#the-verdict-of-check
-/// [waiting]: ../../../raft_core/guide/forming/index.html#a-node-that-waits
-#[doc = ""]
-#[doc = include_str!("../../docs/procedures.md")]
-pub mod procedures {}
-
-/// [add-nodes]: crate::guide::procedures#add-nodes
-/// [agree]: crate::guide::procedures#enable-new-features
-/// [all-addresses]: ../../../raft_core/guide/forming/index.html#change-all-addresses
-/// [change-the-password]: crate::guide::procedures#change-the-password
-/// [choosing-the-leader]: crate::guide::operations#choosing-the-leader
-/// [clients]: crate::guide::clients
-/// [commands]: crate::guide::commands
-/// [computed-commands]: crate::guide::commands#computed-commands
-/// [continue-after-the-loss-of-a-majority]: crate::guide::backups#continue-after-the-loss-of-a-majority
-/// [encryption]: crate::guide::operations#encryption
-/// [forming]: ../../../raft_core/guide/forming/index.html
-/// [incidents]: crate::guide::incidents
-/// [kubernetes]: crate::guide::files#raft-threadeddeploykubernetesyaml
-/// [lost-disk]: crate::guide::procedures#replace-a-lost-disk
-/// [move-a-node]: crate::guide::procedures#move-a-node
-/// [operations]: crate::guide::operations
-/// [quota]: crate::guide::operations#room-for-data
-/// [reads]: ../../../raft_core/guide/reads/index.html
-/// [remove-nodes]: crate::guide::procedures#remove-nodes
-/// [salvage-damaged-logs]: crate::guide::procedures#salvage-damaged-logs
-/// [take-a-backup]: crate::guide::backups#take-a-backup
-/// [transactions]: crate::guide::commands#transactions
-#[cfg_attr(not(feature = "raft-kv"), doc = "[`KvClient`]: crate")]
-/// [`KvClient`]: crate::kv::KvClient
-#[doc = ""]
-#[doc = include_str!("../../docs/raft-kv.md")]
-pub mod raft_kv {}
 
 /// [access]: crate::guide::embedding#access
 /// [async-programs]: crate::guide::embedding#async-programs
@@ -342,7 +259,7 @@ pub mod raft_kv {}
 /// [hosts]: crate::guide::hosts
 /// [watching]: crate::guide::watching
 /// [your-clients]: ../../../raft_sim/guide/programs/index.html#your-clients
-/// [`deploy/certify.sh`]: crate::guide::procedures#turn-on-encryption
+/// [`deploy/certify.sh`]: ../../../raft_kv/guide/procedures/index.html#turn-on-encryption
 /// [`RemoteAdmin`]: crate::RemoteAdmin
 /// [`RemoteClient`]: crate::RemoteClient
 /// [`Server::serve_clients`]: crate::guide::embedding#starting-a-cluster
@@ -350,18 +267,12 @@ pub mod raft_kv {}
 #[doc = include_str!("../../docs/remote-clients.md")]
 pub mod remote_clients {}
 
-/// [computed-commands]: crate::guide::commands#computed-commands
-/// [pipelines]: crate::guide::commands#pipelines
-#[doc = ""]
-#[doc = include_str!("../../docs/scripts.md")]
-pub mod scripts {}
-
 /// [compatibility]: ../../../raft_core/guide/compatibility/index.html#finalizing-an-upgrade
 /// [rolling_upgrade]: crate::guide::examples::rolling_upgrade
 /// [testing]: ../../../raft_sim/guide/testing/index.html
 /// [upgrade-the-hosts]: crate::guide::operating_hosts#upgrade-the-hosts
 /// [upgrades]: ../../../raft_core/guide/state_machine/index.html#upgrades
-/// [`raft-kv`]: crate::guide::procedures#upgrade
+/// [`raft-kv`]: ../../../raft_kv/guide/procedures/index.html#upgrade
 #[doc = ""]
 #[doc = include_str!("../../docs/upgrades.md")]
 pub mod upgrades {}
@@ -414,6 +325,11 @@ pub mod examples {
     #[doc = include_str!("../../examples/job_queue/faults.rs")]
     /// ````
     pub mod job_queue {}
+    /// # `raft-threaded/examples/line_protocol.rs`
+    /// ````rust
+    #[doc = include_str!("../../examples/line_protocol.rs")]
+    /// ````
+    pub mod line_protocol {}
     /// # `raft-threaded/examples/lock_service.rs`
     /// ````rust
     #[doc = include_str!("../../examples/lock_service.rs")]
@@ -449,12 +365,26 @@ pub mod examples {
     #[doc = include_str!("../../examples/tokio_client.rs")]
     /// ````
     pub mod tokio_client {}
+    /// # `raft-threaded/examples/tokio_member/main.rs`
+    /// ````rust
+    #[doc = include_str!("../../examples/tokio_member/main.rs")]
+    /// ````
+    /// # `raft-threaded/examples/tokio_member/driver.rs`
+    /// ````rust
+    #[doc = include_str!("../../examples/tokio_member/driver.rs")]
+    /// ````
+    /// # `raft-threaded/examples/tokio_member/network.rs`
+    /// ````rust
+    #[doc = include_str!("../../examples/tokio_member/network.rs")]
+    /// ````
+    /// # `raft-threaded/examples/tokio_member/simulation.rs`
+    /// ````rust
+    #[doc = include_str!("../../examples/tokio_member/simulation.rs")]
+    /// ````
+    pub mod tokio_member {}
 }
 
 /// Other files to which the pages link.
-///
-/// # `raft-threaded/benches/costs.txt`
-/// See this path in the repository.
 ///
 /// # `raft-threaded/benches/host-costs.txt`
 /// See this path in the repository.
@@ -462,27 +392,10 @@ pub mod examples {
 /// # `raft-threaded/benches/hosts/src/node/tikv/mod.rs`
 /// See this path in the repository.
 ///
-/// # `raft-threaded/deploy/alerts.yaml`
-/// ````text
-#[doc = include_str!("../../deploy/alerts.yaml")]
-/// ````
-///
-/// # `raft-threaded/deploy/certify.sh`
-/// ````text
-#[doc = include_str!("../../deploy/certify.sh")]
-/// ````
-///
-/// # `raft-threaded/deploy/kubernetes.yaml`
-/// ````text
-#[doc = include_str!("../../deploy/kubernetes.yaml")]
-/// ````
-///
-/// # `raft-threaded/deploy/raft-kv.service`
-/// ````text
-#[doc = include_str!("../../deploy/raft-kv.service")]
-/// ````
-///
 /// # `raft-threaded/examples/sqlite_service/README.md`
+/// See this path in the repository.
+///
+/// # `raft-threaded/raft-kv/deploy/alerts.yaml`
 /// See this path in the repository.
 #[cfg(not(doctest))]
 pub mod files {}

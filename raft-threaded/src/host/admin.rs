@@ -12,7 +12,7 @@ use raft_core::collections::{map_of, set_of};
 use raft_core::groups::{GroupHosts, GroupInfo, Procedure, ProcedureError, Report};
 use raft_core::{GroupId, NodeId};
 
-use crate::types::admin_error::AdminError;
+use crate::error::admin::AdminError;
 
 /// The way to the host that carries out the calls of a [`HostAdmin`]: directly in this process, or through its client port.
 pub(crate) trait Operator: Send + Sync {

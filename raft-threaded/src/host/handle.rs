@@ -15,23 +15,23 @@ use raft_core::replica::StateMachine;
 use raft_core::{Boot, ClusterId, GroupId, NodeId};
 
 use super::options::AddressForm;
-use crate::base::inbox::Outlet;
-use crate::base::mutex::lock;
-use crate::base::slot::Slot;
+use crate::client::Client;
+use crate::client::feed::{Feed, Feeds};
+use crate::client::handle::ServerHandle;
+use crate::client::pending::Pending;
+use crate::error::ClientError;
+use crate::error::host::HostError;
+use crate::mutex::lock;
+use crate::ports::Counts;
 use crate::runtime::group::SendMachine;
 use crate::runtime::group::calls::{Addressed, CallOutlet};
 use crate::runtime::group::replies::Completion;
 use crate::runtime::hosted::{Callback, Directory, Replicas, Step};
 use crate::runtime::main_loop::io::Io;
-use crate::server::client::Client;
-use crate::server::client::pending::Pending;
-use crate::server::feed::{Feed, Feeds};
-use crate::server::ports::Counts;
-use crate::server::start::ServerHandle;
+use crate::status::host::{GroupStatus, HostStatus};
+use crate::threads::inbox::Outlet;
+use crate::threads::slot::Slot;
 use crate::transport::Introduction;
-use crate::types::error::ClientError;
-use crate::types::host_error::HostError;
-use crate::types::host_status::{GroupStatus, HostStatus};
 
 /// The side of a host that other threads use. Clones are cheap.
 pub(crate) struct HostHandle<S: StateMachine> {

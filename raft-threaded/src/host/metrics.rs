@@ -12,10 +12,10 @@ use prometheus_client::metrics::MetricType::{Counter, Gauge};
 use raft_core::replica::StateMachine;
 
 use super::Host;
-use crate::server::metrics::prometheus::{encode_expiries, encode_plain, encode_syncs};
-use crate::server::metrics::{Report, readiness::Reads, serve};
-use crate::types::error::StartError;
-use crate::types::host_status::HostStatus;
+use crate::error::StartError;
+use crate::metrics::prometheus::{encode_expiries, encode_plain, encode_syncs};
+use crate::metrics::{Report, readiness::Reads, serve};
+use crate::status::host::HostStatus;
 
 impl<S: StateMachine<Command: Send, Query: Send, Reply: Send> + Send + 'static> Host<S> {
     /// Serves `/metrics`, `/health` and `/ready` until the process ends, as [`serve_metrics`](crate::serve_metrics) does for a

@@ -26,18 +26,18 @@ use raft_core::{ClusterId, GroupId, NodeId};
 
 use self::admin::HostAdmin;
 use self::handle::HostHandle;
-use crate::base::channel::{Receiver, RecvTimeoutError};
-use crate::base::random::random;
+use crate::client::Client;
+use crate::error::host::HostError;
+use crate::error::{ClientError, StopError};
+use crate::membership::Force;
+use crate::os::random::random;
+use crate::ports::Ports;
 use crate::runtime::leadership::LeadershipEvents;
 use crate::runtime::main_loop::StopFlag;
 use crate::runtime::main_loop::threads::Threads;
-use crate::server::client::Client;
-use crate::server::ports::Ports;
+use crate::status::host::{GroupStatus, HostStatus};
 use crate::storage::folder::recordings::save_recording;
-use crate::types::error::{ClientError, StopError};
-use crate::types::host_error::HostError;
-use crate::types::host_status::{GroupStatus, HostStatus};
-use crate::types::membership::Force;
+use crate::threads::channel::{Receiver, RecvTimeoutError};
 
 /// A process with replicas of many groups. [The guide](crate::guide::hosts) shows how to use and operate it.
 ///

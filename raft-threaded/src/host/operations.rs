@@ -13,28 +13,30 @@ use std::time::Duration;
 use raft_core::collections::set_of;
 use raft_core::groups::{GroupHosts, GroupsError, GroupsInput, Procedure, ProcedureError, Report};
 use raft_core::replica::{ImportOptions, MachineFailure};
-use raft_core::{ClusterId, GroupId, Identity, Member, NodeId, RequestId, Restored, StorageId};
+use raft_core::{
+    ClusterId, GroupId, Identity, Member, NodeId, RequestId, Restored, Span, StorageId,
+};
 use tracing::info;
 
 use super::admin::Operator;
 use super::handle::HostHandle;
 use super::options::{HostList, collect_hosts};
 use super::start::parse_hosts;
-use crate::base::channel::{RecvTimeoutError, bounded};
-use crate::base::clock;
-use crate::base::mutex::lock;
-use crate::base::random::random;
+use crate::error::ClientError;
+use crate::error::admin::AdminError;
+use crate::error::host::HostError;
+use crate::mutex::lock;
+use crate::os::clock;
+use crate::os::random::random;
 use crate::runtime::group::SendMachine;
 use crate::runtime::hosted::addresses::Listener;
 use crate::runtime::hosted::stores::{MachineFiles, NotCreated};
-use crate::server::GOODBYE;
+use crate::runtime::leadership::GOODBYE;
 use crate::storage::disk::file::FileDisk;
 use crate::storage::folder::backup::restore_snapshot;
 use crate::storage::folder::closed_mark::set_mark;
 use crate::storage::folder::import::import_snapshot;
-use crate::types::admin_error::AdminError;
-use crate::types::error::ClientError;
-use crate::types::host_error::HostError;
+use crate::threads::channel::{RecvTimeoutError, bounded};
 
 /// The number of groups that are created at the same time. They share their syncs, and the limit bounds the requests that wait.
 const CREATED_AT_ONCE: usize = 512;
@@ -242,7 +244,7 @@ impl<S: SendMachine> HostHandle<S> {
     /// groups are left.
     pub(crate) fn hand_over(&self, limit: Duration) -> Result<Report, AdminError> {
         info!("this host is stopping, so it transfers leadership first");
-        let procedure = Procedure::HandOver(clock::span(limit));
+        let procedure = Procedure::HandOver(Span::from(limit));
         let report = self.run_procedure(procedure, |_| ControlFlow::Continue(()))?;
         info!("transferred leadership: {report}");
         Ok(report)

@@ -11,11 +11,11 @@ use raft_core::groups::GroupsOptions;
 use raft_core::wal::SharedWalOptions;
 use raft_core::{ADDRESS_BYTES_MAX, GroupId, NodeId, Options, Span};
 
+use crate::address::{check_not_for_listening, is_one_place, parse_member_address};
 use crate::net::security::Credentials;
 #[cfg(feature = "tls")]
 use crate::net::tls::{Secret, TlsOptions};
 use crate::runtime::hosted::DeletionHook;
-use crate::types::address::{check_not_for_listening, is_one_place, parse_member_address};
 
 /// The data folder, addresses and tunables of a [`Host`](crate::Host).
 #[derive(Clone, Debug)]
@@ -59,7 +59,8 @@ pub struct HostOptions {
     ///
     /// Default 0, which means never, because each comparison wakes an idle group.
     pub compare_interval: Duration,
-    /// The memory for the latest [events](crate::guide::watching) of each replica.
+    /// The memory for the latest [events](crate::guide::watching) that each replica has for itself. Beyond
+    /// it, replicas share [`GroupsOptions::shared_event_bytes`].
     ///
     /// Default 256 KiB.
     pub event_bytes_max: usize,

@@ -14,26 +14,22 @@ use raft_core::collections::set_of;
 use raft_core::groups::{Groups, GroupsOptions};
 use raft_core::replica::StateMachine;
 use raft_core::wal::{RecoveryError, SharedWal};
-use raft_core::{ClusterId, GroupId, NodeId, RestoreError, Versions};
+use raft_core::{ClusterId, GroupId, NodeId, RestoreError, Span, Versions};
 use tracing::{info, warn};
 
 use super::handle::HostHandle;
 use super::options::{AddressForm, HostOptions};
 use super::{Host, Running};
-use crate::base::channel;
-use crate::base::clock;
-use crate::base::inbox::{Outlet, Wakeup, inbox};
-use crate::base::random::random;
-use crate::base::threads::spawn;
+use crate::error::StartError;
 use crate::net::listener::{Listener, listen};
 use crate::net::security::Security;
+use crate::os::clock;
+use crate::os::random::random;
+use crate::ports::Ports;
 use crate::runtime::hosted::{Replicas, Setup, call_limits};
 use crate::runtime::main_loop::io::Io;
-use crate::runtime::main_loop::{MainLoop, TCP_TOKENS, threads};
+use crate::runtime::main_loop::{LOG_EVENTS_WAITING, MainLoop, TCP_TOKENS, poller, threads};
 use crate::runtime::resources::Resources;
-use crate::server::frame_bytes_max;
-use crate::server::ports::Ports;
-use crate::server::start::{LOG_EVENTS_WAITING, poller};
 use crate::storage::disk::file::FileDisk;
 use crate::storage::folder::closed_mark::is_marked;
 use crate::storage::folder::hosts_file::{HostsFile, StoredHosts};
@@ -44,11 +40,12 @@ use crate::storage::log::{shared, writer};
 use crate::storage::usage::Changes;
 use crate::storage::usage::disk::DiskGauge;
 use crate::storage::usage::log::LogGauge;
+use crate::threads::inbox::{Outlet, Wakeup, inbox};
+use crate::threads::{channel, spawn};
 use crate::transport::custom::CustomTransport;
 use crate::transport::handshake::host_identity;
 use crate::transport::tcp::Tcp;
-use crate::transport::{Introduction, Mailbox, PeerTransport, Transport};
-use crate::types::error::StartError;
+use crate::transport::{Introduction, Mailbox, PeerTransport, Transport, frame_bytes_max};
 
 /// The number of segments that must fit on the disk: the log begins one for entries only if two more fit.
 const SEGMENTS_NEEDED: u64 = 3;
@@ -283,8 +280,9 @@ where
         let (jobs, taken) = writer::queue();
         let replicas = Box::new(replicas);
         let main_loop = MainLoop::new(io, (Box::new(jobs), log_events), replicas, &wakeup);
+        let data = disk.clone();
         let log = spawn("raft-log", move || {
-            shared::run(wal, &taken, log_outlet, log_gauge)
+            shared::run(wal, &taken, log_outlet, log_gauge, data)
         });
         let log = log.map_err(StartError::system("cannot start the log thread"))?;
         let stopped = main_loop.stop_flag();
@@ -331,7 +329,7 @@ fn setup<S>(
         machine: Box::new(machine),
         on_deleted: options.on_deleted.clone(),
         options: Arc::new(options.node),
-        compare_interval: clock::span(options.compare_interval),
+        compare_interval: Span::from(options.compare_interval),
         event_bytes_max: options.event_bytes_max,
         replicas_max: options.groups.replicas_max as usize,
         scales_distance: options.groups.snapshot_distance_factor > 0,
@@ -350,16 +348,7 @@ fn watch_resources(
 ) -> Resources {
     let gauge = DiskGauge::new(changes, options.data.join(SNAPSHOTS), options.log);
     let needed_bytes = SEGMENTS_NEEDED * options.log.segment_bytes;
-    // Only the port of `raft-kv` reports why a changed password file is not used.
-    let unused_passwords = Box::new(|| None);
-    Resources::watch(
-        disk,
-        needed_bytes,
-        Some(gauge),
-        security,
-        unused_passwords,
-        log,
-    )
+    Resources::watch(disk, needed_bytes, Some(gauge), security, None, log)
 }
 
 /// Checks the options of the replicas, and sets those that follow from them.

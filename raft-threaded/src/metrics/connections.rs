@@ -12,9 +12,9 @@ use raft_core::{Span, Time};
 use tracing::warn;
 
 use super::{REQUEST_BYTES_MAX, Report, Responder, Response};
-use crate::base::clock;
-use crate::net::listener::{Listener, accept};
+use crate::net::listener::Listener;
 use crate::net::stream::non_blocking;
+use crate::os::clock;
 
 const CONNECTIONS_MAX: usize = 64;
 /// The number of connections that the system queues. A connection beyond it is delayed by a second.
@@ -96,7 +96,7 @@ impl Connections {
             if is_full && evicted.is_none() {
                 return Ok(());
             }
-            let Some((mut stream, _)) = accept(&self.listener)? else {
+            let Some((mut stream, _)) = self.listener.accept()? else {
                 return Ok(());
             };
             if let Some(at) = evicted.filter(|_| is_full) {

@@ -11,14 +11,14 @@ use std::task::{Poll, ready};
 
 use prometheus_client::collector::Collector;
 
-use crate::base::clock;
-use crate::base::threads::spawn;
+use crate::error::{ClientError, StartError};
+use crate::metrics::connections::Connections;
+use crate::metrics::prometheus::{Format, Metrics};
+use crate::metrics::readiness::{Reads, caveat, why_no_read, why_not_ready};
 use crate::net::listener::listen;
-use crate::server::metrics::connections::Connections;
-use crate::server::metrics::prometheus::{Format, Metrics};
-use crate::server::metrics::readiness::{Reads, caveat, why_no_read, why_not_ready};
-use crate::types::error::{ClientError, StartError};
-use crate::types::status::ServerStatus;
+use crate::os::clock;
+use crate::status::ServerStatus;
+use crate::threads::spawn;
 
 const REQUEST_BYTES_MAX: usize = 8 << 10;
 const HEADERS_MAX: usize = 64;

@@ -11,9 +11,9 @@ use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::{Registry, Unit};
 use raft_core::ClusterId;
 
-use crate::types::log_stats::SyncTimes;
-use crate::types::status::{CertificateStatus, MemberStatus, ServerStatus};
-use crate::types::trouble::HealthIssue;
+use crate::status::health::HealthIssue;
+use crate::status::log_stats::SyncTimes;
+use crate::status::{CertificateStatus, MemberStatus, ServerStatus};
 
 /// A format for metrics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -11,12 +11,12 @@ use std::task::Poll;
 
 use raft_core::{ClusterId, NodeId, Span, Time};
 
-use crate::base::channel::{Receiver, Sender, bounded};
-use crate::base::threads::spawn;
+use crate::error::{ClientError, StartError};
 use crate::runtime::report::diagnosis::list;
-use crate::types::error::{ClientError, StartError};
-use crate::types::status::ServerStatus;
-use crate::types::trouble::HealthIssue;
+use crate::status::ServerStatus;
+use crate::status::health::HealthIssue;
+use crate::threads::channel::{Receiver, Sender, bounded};
+use crate::threads::spawn;
 
 /// The minimum time between two reads. A result is valid for as long.
 const READ_INTERVAL: Span = Span::from_millis(1_000);
@@ -277,7 +277,7 @@ fn late() -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::channel;
+    use crate::threads::channel;
 
     const SECOND: u64 = 1_000_000_000;
 

@@ -2,7 +2,7 @@
 
 use tracing::{error, warn};
 
-use crate::types::status::CertificateStatus;
+use crate::status::CertificateStatus;
 
 /// The reason to refuse the expired certificate of another node.
 pub(crate) const EXPIRED: &str =

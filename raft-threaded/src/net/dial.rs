@@ -5,13 +5,18 @@ use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 use std::time::Duration;
 
+use crate::address::parse_address;
 use crate::net::dns::{Names, TimeLimit};
 use crate::net::stream::Stream;
 use crate::net::tls::client_session;
-use crate::types::address::parse_address;
 
 /// Connects to the first address of a name that accepts a connection.
-pub(crate) fn dial_plain(address: &str, timeout: Duration) -> io::Result<TcpStream> {
+///
+/// # Errors
+///
+/// If none accepts one in time. `timeout` applies to all addresses together, and the first lookup of
+/// a name may take longer.
+pub fn dial_plain(address: &str, timeout: Duration) -> io::Result<TcpStream> {
     Names::of_system().reach(&parsed(address)?, timeout.into(), |address, timeout| {
         open(&address, timeout)
     })
@@ -20,11 +25,11 @@ pub(crate) fn dial_plain(address: &str, timeout: Duration) -> io::Result<TcpStre
 /// Connects to a server. With `ca`, a file of certificates, the server must present a certificate that is signed by one
 /// of them and valid for its host name; at a loopback address, that of any node is valid. If the name has several addresses,
 /// one of them has to be right.
-pub(crate) fn dial(
-    address: &str,
-    ca: Option<&Path>,
-    timeout: TimeLimit,
-) -> io::Result<Stream<TcpStream>> {
+///
+/// # Errors
+///
+/// If no connection is made in time, or the file or the certificate is invalid.
+pub fn dial(address: &str, ca: Option<&Path>, timeout: TimeLimit) -> io::Result<Stream<TcpStream>> {
     let address = parsed(address)?;
     let ca = ca.map(Path::to_path_buf);
     let name = host(&address).to_string();

@@ -12,11 +12,11 @@ use std::time::Duration;
 use raft_core::collections::{VecMap, sort_by_key};
 use raft_core::{Span, Time};
 
-use crate::base::channel::{Receiver, Sender, unbounded};
-use crate::base::clock::{self, span};
-use crate::base::mutex::lock;
-use crate::base::threads::spawn;
+use crate::mutex::lock;
 use crate::net::resolver::{LookupError, resolve};
+use crate::os::clock;
+use crate::threads::channel::{Receiver, Sender, unbounded};
+use crate::threads::spawn;
 
 /// The addresses of a name, or the reason why there are none.
 pub(crate) type Found = Result<Vec<SocketAddr>, LookupError>;
@@ -37,9 +37,10 @@ const FIRST_LOOKUP_MAX: Duration = Duration::from_secs(12);
 /// The longest time between the attempts to connect to two addresses of a name (RFC 8305, section 5).
 const STAGGER: Span = Span::from_millis(250);
 
-/// How long to wait for a connection to a name.
+/// How long to wait for a connection to a name. If it is made from a [`Duration`], the first lookup
+/// of a name may take up to 12 s more.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct TimeLimit {
+pub struct TimeLimit {
     /// The limit for all addresses, and for the lookup if that has no limit of its own.
     in_all: Duration,
     /// Whether the first lookup of a name may take longer.
@@ -48,7 +49,8 @@ pub(crate) struct TimeLimit {
 
 impl TimeLimit {
     /// Returns a limit that includes the first lookup of a name.
-    pub(crate) const fn strict(in_all: Duration) -> Self {
+    #[must_use]
+    pub const fn strict(in_all: Duration) -> Self {
         Self {
             in_all,
             after_lookup: false,
@@ -205,14 +207,14 @@ impl Names {
             let _ = found.send(Event::Found(addresses));
         });
         let now = clock::now();
-        let in_all = span(timeout.in_all);
+        let in_all = Span::from(timeout.in_all);
         let asked = asked.map_err(io::Error::other)?;
         let mut fall_back_at = now + Span(in_all.0 / 2);
         if now < found_at + RECENT {
             fall_back_at = fall_back_at.min(asked + LOOKUP_PATIENCE);
         }
         let after_lookup = (timeout.after_lookup && known.is_empty()).then_some(in_all);
-        let until = now + after_lookup.map_or(in_all, |_| span(FIRST_LOOKUP_MAX));
+        let until = now + after_lookup.map_or(in_all, |_| Span::from(FIRST_LOOKUP_MAX));
         let race = Race {
             attempt: Arc::new(attempt),
             sender,

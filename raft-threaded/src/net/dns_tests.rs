@@ -4,7 +4,7 @@ use std::net::TcpStream;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::*;
-use crate::base::fixtures::{assert_contains, listener};
+use crate::fixtures::{assert_contains, listener};
 
 /// Longer than any test takes.
 const LONG: Duration = Duration::from_secs(60);

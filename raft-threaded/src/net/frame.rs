@@ -4,49 +4,15 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use crc32fast::Hasher;
-use raft_core::remote::internal;
-pub(crate) use raft_core::remote::internal::{FRAME_HEADER_BYTES, ROOM_BYTES_MAX, first_length};
+use raft_core::remote::internal::frame;
+pub(crate) use raft_core::remote::internal::{
+    FRAME_HEADER_BYTES, FrameError, ROOM_BYTES_MAX, first_length, take_frame,
+};
 use raft_core::{Body, Entry, Envelope, codec};
-
-/// The stream contains an invalid frame.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum FrameError {
-    /// The frame exceeds the length limit.
-    #[error("a frame of {found} bytes exceeds the limit of {limit}")]
-    TooLong {
-        /// The length of the frame.
-        found: u64,
-        /// The limit.
-        limit: u64,
-    },
-    /// The frame was corrupted in transit.
-    #[error("a frame has crc {found:#010x}, expected {expected:#010x}")]
-    Checksum {
-        /// The checksum of the received body.
-        expected: u32,
-        /// The checksum in the header.
-        found: u32,
-    },
-}
-
-/// Removes the next complete frame from the buffer and returns its body.
-pub(crate) fn take_frame(buffer: &mut BytesMut, limit: u64) -> Result<Option<Bytes>, FrameError> {
-    internal::take_frame(buffer, limit).map_err(|error| match error {
-        internal::FrameError::TooLong { found, limit } => FrameError::TooLong { found, limit },
-        internal::FrameError::Checksum { expected, found } => {
-            FrameError::Checksum { expected, found }
-        }
-    })
-}
 
 /// Encodes a frame with a small body.
 pub(crate) fn small_frame(body: &[u8]) -> Bytes {
-    let mut frame = Vec::with_capacity(FRAME_HEADER_BYTES + body.len());
-    let length = u32::try_from(body.len()).unwrap_or(u32::MAX);
-    frame.extend_from_slice(&length.to_le_bytes());
-    frame.extend_from_slice(&crc32fast::hash(body).to_le_bytes());
-    frame.extend_from_slice(body);
-    Bytes::from(frame)
+    frame(|out| out.extend_from_slice(body)).freeze()
 }
 
 /// Encodes messages. The entries of an append are encoded once and shared by all peers.
@@ -147,7 +113,7 @@ impl Encoder {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::fixtures::{assert_matches, entry_id, envelope, identity, member};
+    use crate::fixtures::{assert_matches, entry_id, envelope, identity, member};
 
     #[test]
     fn frames_decode_to_their_content() {

@@ -7,15 +7,27 @@ use std::ops::{Deref, DerefMut};
 use mio::net::{TcpListener, TcpStream};
 use socket2::SockRef;
 
+use crate::error::StartError;
 use crate::net::stream::non_blocking;
-use crate::types::error::StartError;
 
 /// A listening socket that frees its port when it is dropped.
 ///
 /// Closing it is not enough. A process that another thread starts has a copy of the socket until its `exec`, and a server
 /// that is restarted meanwhile would find its port in use.
 #[derive(Debug)]
-pub(crate) struct Listener(TcpListener);
+pub struct Listener(TcpListener);
+
+impl Listener {
+    /// Accepts a connection, if one waits. The poller reports the listener again only after this
+    /// has returned `None`.
+    ///
+    /// # Errors
+    ///
+    /// Those of the system, such as a lack of descriptors. The caller has to try again by itself.
+    pub fn accept(&self) -> io::Result<Option<(TcpStream, SocketAddr)>> {
+        non_blocking(|| self.0.accept())
+    }
+}
 
 #[cfg(test)]
 impl From<std::net::TcpListener> for Listener {
@@ -54,12 +66,6 @@ pub(crate) fn listen(address: SocketAddr, purpose: &'static str) -> Result<Liste
             purpose,
             error,
         })
-}
-
-/// Accepts a connection, if one waits. The poller reports the listener again only after this has returned `None`, so
-/// the caller has to retry after an error.
-pub(crate) fn accept(listener: &TcpListener) -> io::Result<Option<(TcpStream, SocketAddr)>> {
-    non_blocking(|| listener.accept())
 }
 
 #[cfg(all(test, target_os = "linux"))]

@@ -1,17 +1,16 @@
 //! Passwords of clients, given by the program or in a file that may change.
 
-use std::fmt;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
+use std::{fmt, io};
 
 use bytes::Bytes;
 use subtle::{Choice, ConstantTimeEq};
 use tracing::warn;
 
-use crate::base::mutex::lock;
-use crate::base::text::{number, read_text, trimmed};
-use crate::base::watched_file::{Reloaded, Source};
+use crate::mutex::lock;
+use crate::net::watched_file::{Reloaded, Source};
+use crate::text::{number, read_text, trimmed};
 
 /// The password that clients must send before any other command. A file may contain several, so that clients can change
 /// to a new one while others still use the old one.
@@ -89,7 +88,8 @@ impl Password {
     }
 
     /// Returns the password that clients send.
-    pub(crate) fn first(&self) -> Bytes {
+    #[must_use]
+    pub fn first(&self) -> Bytes {
         self.0.all()[0].clone()
     }
 
@@ -100,7 +100,8 @@ impl Password {
     }
 
     /// Returns how often the valid passwords were replaced.
-    pub(crate) fn changes(&self) -> u64 {
+    #[must_use]
+    pub fn changes(&self) -> u64 {
         match &self.0 {
             Passwords::Given(_) => 0,
             Passwords::File(file) => file.changes(),
@@ -127,7 +128,8 @@ impl Password {
     }
 
     /// Compares in constant time, so that the duration reveals nothing.
-    pub(crate) fn is(&self, shown: &[u8]) -> bool {
+    #[must_use]
+    pub fn is(&self, shown: &[u8]) -> bool {
         let all = self.0.all();
         let equal = all.iter().map(|password| password.ct_eq(shown));
         equal.fold(Choice::from(0), |any, equal| any | equal).into()

@@ -7,8 +7,8 @@ use std::path::Path;
 use dns_lookup::{AddrInfoHints, LookupErrorKind, SockType, getaddrinfo};
 use raft_core::Span;
 
-use crate::base::clock;
-use crate::base::text::read_text;
+use crate::os::clock;
+use crate::text::read_text;
 
 /// Just below the shortest timeout that a resolver can have.
 const ANSWER_MAX: Span = Span::from_millis(900);

@@ -13,13 +13,13 @@ use raft_core::collections::VecMap;
 use raft_core::remote::internal::is_tls;
 use tracing::warn;
 
-use crate::base::advice::Advised;
-use crate::base::mutex::lock;
+use crate::error::StartError;
+use crate::error::advice::Advised;
+use crate::mutex::lock;
 use crate::net::password::Password;
 use crate::net::stream::Stream;
-use crate::net::tls::{Keys, Secret, SecretKey, SecretRound, Session, TlsOptions};
-use crate::types::error::StartError;
-use crate::types::status::CertificateStatus;
+use crate::net::tls::{Keys, Secret, SecretKey, SecretRound, TlsOptions, TlsSession};
+use crate::status::CertificateStatus;
 
 /// The options of a server or host that concern its peers.
 #[derive(Clone, Copy)]
@@ -33,7 +33,7 @@ pub(crate) struct Credentials<'a> {
 #[derive(Clone, Default)]
 pub(crate) struct Security {
     /// The certificates for client ports.
-    keys: Option<Arc<Keys>>,
+    pub(super) keys: Option<Arc<Keys>>,
     /// The only protection of connections with peers, or the old one during a change.
     protection: Protection,
     secret: Option<Secret>,
@@ -162,10 +162,6 @@ impl fmt::Debug for Security {
 }
 
 impl Security {
-    pub(crate) const fn encrypts_clients(&self) -> bool {
-        self.keys.is_some()
-    }
-
     pub(crate) const fn accepts_plain_peers(&self) -> bool {
         matches!(self.protection, Protection::Plain)
     }
@@ -246,8 +242,8 @@ impl Security {
     fn session_with(
         &self,
         address: SocketAddr,
-        certified: impl FnOnce(&Keys) -> io::Result<Session>,
-    ) -> io::Result<Option<Session>> {
+        certified: impl FnOnce(&Keys) -> io::Result<TlsSession>,
+    ) -> io::Result<Option<TlsSession>> {
         if let Some(new) = self.new_secret()
             && new.round == SecretRound::Dial
         {
@@ -275,7 +271,7 @@ impl Security {
 
 impl Protection {
     /// Returns the session for a connection from a peer, if it needs one.
-    pub(crate) fn accept(&self) -> io::Result<Option<Session>> {
+    pub(crate) fn accept(&self) -> io::Result<Option<TlsSession>> {
         match self {
             Self::Plain => Ok(None),
             Self::Certificates(keys) => keys.accept_peer().map(Some),

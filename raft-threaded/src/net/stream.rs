@@ -4,7 +4,7 @@ use std::io::{self, ErrorKind, IoSlice, Read, Write};
 
 use raft_core::NodeId;
 
-use crate::net::tls::Session;
+use crate::net::tls::TlsSession;
 
 /// Performs an operation on a non-blocking socket, again if a signal interrupts it. Returns `None` if it would block.
 pub(crate) fn non_blocking<T>(mut call: impl FnMut() -> io::Result<T>) -> io::Result<Option<T>> {
@@ -19,18 +19,18 @@ pub(crate) fn non_blocking<T>(mut call: impl FnMut() -> io::Result<T>) -> io::Re
 
 /// A socket, and its TLS session if it has one.
 #[derive(Debug)]
-pub(crate) struct Stream<S> {
+pub struct Stream<S> {
     socket: S,
-    session: Option<Session>,
+    session: Option<TlsSession>,
 }
 
 impl<S> Stream<S> {
-    pub(crate) const fn new(socket: S, session: Option<Session>) -> Self {
+    pub(crate) const fn new(socket: S, session: Option<TlsSession>) -> Self {
         Self { socket, session }
     }
 
     /// Sets the session of a connection from which nothing has been read yet.
-    pub(crate) fn begin(&mut self, session: Option<Session>) {
+    pub(crate) fn begin(&mut self, session: Option<TlsSession>) {
         self.session = session;
     }
 
@@ -41,43 +41,47 @@ impl<S> Stream<S> {
         Ok(Stream { socket, session })
     }
 
-    pub(crate) const fn socket(&self) -> &S {
+    /// Returns the socket. Reading or writing it would bypass TLS.
+    pub const fn socket(&self) -> &S {
         &self.socket
     }
 
-    pub(crate) const fn socket_mut(&mut self) -> &mut S {
+    /// Returns the socket, to register it with a poller.
+    pub const fn socket_mut(&mut self) -> &mut S {
         &mut self.socket
     }
 
     /// Returns whether the connection uses TLS. If so, a short read does not mean that the socket is drained.
-    pub(crate) const fn is_encrypted(&self) -> bool {
+    pub const fn is_encrypted(&self) -> bool {
         self.session.is_some()
     }
 
     /// Returns whether the remote end has to prove the secret of the cluster.
     pub(crate) fn needs_secret(&self) -> bool {
-        self.session.as_ref().is_some_and(Session::needs_secret)
+        self.session.as_ref().is_some_and(TlsSession::needs_secret)
     }
 
     /// Returns whether the remote end turned out not to use TLS, although this end does.
-    pub(crate) fn found_plain_data(&self) -> bool {
-        self.session.as_ref().is_some_and(Session::found_plain_data)
+    pub fn found_plain_data(&self) -> bool {
+        self.session
+            .as_ref()
+            .is_some_and(TlsSession::found_plain_data)
     }
 
     /// Returns whether the remote end refused the connection, usually because of the certificate of this end.
     pub(crate) fn was_refused(&self) -> bool {
-        self.session.as_ref().is_some_and(Session::was_refused)
+        self.session.as_ref().is_some_and(TlsSession::was_refused)
     }
 
     /// Returns whether the TLS handshake is in progress.
-    pub(crate) fn is_shaking_hands(&self) -> bool {
+    pub fn is_shaking_hands(&self) -> bool {
         let session = self.session.as_ref();
-        session.is_some_and(Session::is_shaking_hands)
+        session.is_some_and(TlsSession::is_shaking_hands)
     }
 
     /// Returns whether written data still waits for the socket.
-    pub(crate) fn has_unsent(&self) -> bool {
-        self.session.as_ref().is_some_and(Session::has_unsent)
+    pub fn has_unsent(&self) -> bool {
+        self.session.as_ref().is_some_and(TlsSession::has_unsent)
     }
 
     /// Checks that the certificate of the remote end belongs to `node`. Always succeeds without certificates.
@@ -124,7 +128,11 @@ impl<S: Write> Write for Stream<S> {
 
 impl<S: Read + Write> Stream<S> {
     /// Reads once from a non-blocking socket. Returns `None` if nothing has arrived, and zero at the end of the stream.
-    pub(crate) fn try_read(&mut self, buffer: &mut [u8]) -> io::Result<Option<usize>> {
+    ///
+    /// # Errors
+    ///
+    /// Those of the socket and of TLS.
+    pub fn try_read(&mut self, buffer: &mut [u8]) -> io::Result<Option<usize>> {
         non_blocking(|| self.read(buffer))
     }
 
@@ -142,7 +150,7 @@ where
     Self: Write,
 {
     /// Sends `close_notify`, so that the remote end can tell a regular end from a truncated stream.
-    pub(crate) fn say_goodbye(&mut self) {
+    pub fn say_goodbye(&mut self) {
         if let Some(session) = &mut self.session {
             session.say_goodbye();
             let _ = self.flush();

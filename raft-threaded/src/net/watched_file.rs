@@ -11,9 +11,9 @@ use std::time::{Duration, SystemTime};
 
 use tracing::{info, warn};
 
-use crate::base::channel::{RecvTimeoutError, Sender, bounded};
-use crate::base::mutex::lock;
-use crate::base::threads::spawn;
+use crate::mutex::lock;
+use crate::threads::channel::{RecvTimeoutError, Sender, bounded};
+use crate::threads::spawn;
 
 /// Interval of checks for changed files.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

@@ -1,5 +1,6 @@
 //! The clock of the server: monotonic, in nanoseconds, and including the time that the machine is suspended.
 
+#[cfg(feature = "test-hooks")]
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime};
 
@@ -19,45 +20,48 @@ const CLOCK: ClockId = ClockId::Boottime;
 const CLOCK: ClockId = ClockId::Monotonic;
 
 /// The time beyond which the clock does not advance.
+#[cfg(feature = "test-hooks")]
 static END: AtomicU64 = AtomicU64::new(u64::MAX);
 
 /// Returns the current time.
 ///
 /// No clock counts the time for which a hypervisor pauses a virtual machine together with its clocks.
-pub(crate) fn now() -> Time {
+#[must_use]
+pub fn now() -> Time {
     let now = clock_gettime(CLOCK);
     let seconds = u64::try_from(now.tv_sec).unwrap_or(0);
     let nanos = u64::try_from(now.tv_nsec).unwrap_or(0);
     let time = seconds.saturating_mul(1_000_000_000).saturating_add(nanos);
-    Time(time.min(END.load(Ordering::Relaxed)))
+    #[cfg(feature = "test-hooks")]
+    let time = time.min(END.load(Ordering::Relaxed));
+    Time(time)
 }
 
 /// Stops all timers of this process for good, so that `benches/host-costs` counts the same work on every machine.
 ///
-/// Not part of the API. Leases would never expire, and no failure would be detected.
+/// Leases would never expire, and no failure would be detected.
+#[cfg(feature = "test-hooks")]
 pub fn stop_clock() {
     END.store(now().0, Ordering::Relaxed);
 }
 
 /// Returns the time since 1970 by the calendar, which can jump.
 #[expect(clippy::disallowed_methods, reason = "people and clients name times")]
-pub(crate) fn since_1970() -> Duration {
+#[must_use]
+pub fn since_1970() -> Duration {
     let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
     since.unwrap_or_default()
 }
 
-/// Returns a duration in the unit of this clock.
-pub(crate) fn span(duration: Duration) -> Span {
-    Span::from(duration)
-}
-
 /// Returns the end of a period that begins now.
-pub(crate) fn after(period: Duration) -> Time {
-    now() + span(period)
+#[must_use]
+pub fn after(period: Duration) -> Time {
+    now() + Span::from(period)
 }
 
 /// Returns the time left until a deadline.
-pub(crate) fn until(due: Time) -> Duration {
+#[must_use]
+pub fn until(due: Time) -> Duration {
     Duration::from(due - now())
 }
 

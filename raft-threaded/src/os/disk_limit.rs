@@ -11,9 +11,8 @@ use raft_core::{Span, Time};
 use rustix::io::Errno;
 use rustix::process::{Resource, getrlimit};
 
-use crate::base::clock;
-use crate::base::descriptors;
-use crate::base::mutex::lock;
+use crate::mutex::lock;
+use crate::os::{clock, descriptors};
 
 /// How long a refusal counts. A full log tries again more often.
 const REMEMBERED: Span = Span::from_millis(5_000);
@@ -105,6 +104,14 @@ impl DiskLimit {
             .rfind(|refusal| now < refusal.until && refusal.folder.starts_with(folder))
             .map(|refusal| refusal.limit)
     }
+}
+
+/// Describes the limit for which a disk with free space has recently refused a write of this
+/// process, such as a quota or a lack of inodes. It does not wait for the disk.
+#[must_use]
+pub fn recent_disk_limit() -> Option<String> {
+    let any_folder = Path::new("");
+    DiskLimit::recent(any_folder).map(|limit| limit.to_string())
 }
 
 /// Replaces the text of an error at a path by the limit that has caused it, if one has.

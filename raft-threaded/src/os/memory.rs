@@ -6,25 +6,26 @@ use std::path::Path;
 use rustix::process::{Resource, getrlimit};
 
 /// Returns the memory of this process that is in RAM, if the system is Linux.
-pub(crate) fn memory_bytes() -> Option<u64> {
+#[must_use]
+pub fn memory_bytes() -> Option<u64> {
     Some(Resident::read()?.all_bytes)
 }
 
+/// Returns the part of that memory that no file backs, so that the kernel cannot take it away.
+#[must_use]
+pub fn anonymous_bytes() -> Option<u64> {
+    Some(Resident::read()?.anonymous_bytes)
+}
+
 /// The memory of this process that is in RAM.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Resident {
-    pub(crate) all_bytes: u64,
-    /// The part that no file backs, so that the kernel cannot take it away.
-    #[allow(
-        dead_code,
-        reason = "only `raft-kv` needs it, and this layer does not know its feature"
-    )]
-    pub(crate) anonymous_bytes: u64,
+struct Resident {
+    all_bytes: u64,
+    anonymous_bytes: u64,
 }
 
 impl Resident {
     /// Returns the present figures, if the system is Linux. The call uses no disk.
-    pub(crate) fn read() -> Option<Self> {
+    fn read() -> Option<Self> {
         let text = fs::read_to_string("/proc/self/statm").ok()?;
         let mut pages = text.split(' ').skip(1).map(str::parse::<u64>);
         let resident = pages.next()?.ok()?;
@@ -37,18 +38,19 @@ impl Resident {
     }
 }
 
-/// Prompts the allocator to return freed memory to the system.
+/// Prompts the allocator to return freed memory to the system. It needs the feature `mimalloc`.
 ///
 /// mimalloc returns unused pages after a delay, but only in the course of later allocations. A
 /// process that is idle or refuses writes makes few. The calling thread does the work, for about a
 /// quarter of the allocator's arenas per call.
-pub(crate) fn let_allocator_purge() {
+pub fn let_allocator_purge() {
     #[cfg(feature = "mimalloc")]
     mimalloc::collect(false);
 }
 
 /// Returns the memory that this process may use, if the system is Linux.
-pub(crate) fn memory_limit_bytes() -> Option<u64> {
+#[must_use]
+pub fn memory_limit_bytes() -> Option<u64> {
     let machine = fs::read_to_string("/proc/meminfo").ok()?;
     let total = machine
         .lines()

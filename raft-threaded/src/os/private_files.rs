@@ -1,4 +1,4 @@
-//! Creates files and folders that only their owner can use. The library and `raft-kv` both compile this file.
+//! Creates files and folders that only their owner can use.
 //!
 //! Invariant: they are private from their creation, and no file is created or emptied through a link.
 
@@ -11,7 +11,8 @@ use std::path::Path;
 const OTHERS: u32 = 0o077;
 
 /// Returns options that open a file for reading and writing, and refuse a symbolic link.
-pub(crate) fn options() -> OpenOptions {
+#[must_use]
+pub fn options() -> OpenOptions {
     let mut options = OpenOptions::new();
     options.read(true).write(true).mode(0o600);
     options.custom_flags(rustix::fs::OFlags::NOFOLLOW.bits().cast_signed());
@@ -19,7 +20,11 @@ pub(crate) fn options() -> OpenOptions {
 }
 
 /// Creates a file, or empties it. A link, or a file that others may have opened, is replaced instead.
-pub(crate) fn create(file: &Path) -> io::Result<File> {
+///
+/// # Errors
+///
+/// Those of the file system.
+pub fn create(file: &Path) -> io::Result<File> {
     let is_shared = |found: Metadata| {
         let is_link = !found.is_file() || found.nlink() > 1;
         let is_open_to_others = found.mode() & OTHERS != 0;
@@ -37,7 +42,8 @@ pub(crate) fn create_folder(folder: &Path) -> io::Result<()> {
 }
 
 /// Returns a warning if other users have access to a data folder.
-pub(crate) fn warning(folder: &Path) -> Option<String> {
+#[must_use]
+pub fn warning(folder: &Path) -> Option<String> {
     let quoted = folder.display().to_string().replace('\'', r"'\''");
     (folder.metadata().ok()?.mode() & OTHERS != 0).then(|| {
         format!("other users can read the data folder; make it private: chmod 700 '{quoted}'")

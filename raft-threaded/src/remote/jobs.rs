@@ -16,7 +16,7 @@ use raft_core::remote::internal::JobState;
 use raft_core::{ClusterId, GroupId, NodeId};
 use serde::{Deserialize, Serialize};
 
-use crate::types::host_status::GroupTroubles;
+use crate::status::host::GroupTroubles;
 
 /// The version of these messages.
 pub(super) const VERSION: u32 = 1;

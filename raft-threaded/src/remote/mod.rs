@@ -15,5 +15,4 @@ pub use self::client::admin::{RemoteAdmin, RemoteMember, RemoteStatus};
 pub use self::client::hosts::RemoteHosts;
 pub use self::client::{AsyncRemoteClient, RemoteClient};
 pub use self::options::{ClientPort, RemoteOptions};
-pub use crate::types::remote_error::RemoteError;
-pub use raft_core::remote::internal::check_bytes as check_client_frames;
+pub use crate::error::remote::RemoteError;

@@ -8,11 +8,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use raft_core::remote::PortOptions;
-use raft_core::{ClusterId, GroupId, NodeId};
+use raft_core::{ClusterId, GroupId, NodeId, Span};
 
-use crate::base::clock::span;
+use crate::address::parse_address;
 use crate::net::password::Password;
-use crate::types::address::parse_address;
 
 /// The longest patience: a year, which can be added to any time without an overflow.
 const PATIENCE_MAX: Duration = Duration::from_secs(365 * 86_400);
@@ -124,8 +123,8 @@ impl ClientPort {
         options.requests_max = self.requests_max;
         options.waiting_bytes_max = self.waiting_bytes_max;
         options.memory_bytes_max = self.memory_bytes_max;
-        options.handshake_timeout = span(self.handshake_timeout);
-        options.idle_timeout = span(self.idle_timeout);
+        options.handshake_timeout = Span::from(self.handshake_timeout);
+        options.idle_timeout = Span::from(self.idle_timeout);
         options
     }
 

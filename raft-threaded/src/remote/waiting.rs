@@ -9,8 +9,8 @@ use mio::{Events, Poll};
 use raft_core::Time;
 use tracing::error;
 
-use crate::base::clock;
-use crate::base::inbox::Wakeup;
+use crate::os::clock;
+use crate::threads::inbox::Wakeup;
 
 /// The most events from a single poll. Further ones follow with the next poll.
 pub(super) const EVENTS_MAX: usize = 1_024;

@@ -1,10 +1,7 @@
-//! The extension point for client protocols, such as that of `raft-kv`. A front has sockets of its own, which the
-//! replica thread polls. It turns their input into [`Request`]s, and gets one [`Answer`] for each.
-//!
-//! Start a server with one by `Server::start_with_front`. No method may block.
+//! The trait for protocols that are served on the driving thread. [`crate::front`] documents it.
 
 use std::io;
-use std::sync::Arc;
+use std::task::Waker;
 
 use bytes::Bytes;
 use mio::Registry;
@@ -13,37 +10,42 @@ use raft_core::record::Note;
 use raft_core::replica::{Replica, StateMachine};
 use raft_core::{Member, RequestId, Time};
 
-use crate::base::inbox::Wakeup;
-use crate::net::security::Security;
+use crate::error::ClientError;
+use crate::net::client_port::Acceptor;
+use crate::net::password::Password;
 use crate::runtime::request::{Answer, Request, RequestIds};
-use crate::types::error::ClientError;
-use crate::types::status::ServerStatus;
+use crate::status::ServerStatus;
 
-/// Counters of a front.
+/// What a front adds to the [status](ServerStatus) of its server, and so to its metrics and probes.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Served {
+pub struct FrontStatus {
     /// The number of connected clients.
-    pub(crate) clients: u64,
-    /// The number of commands received since the start.
-    pub(crate) commands: u64,
-    /// The memory that clients occupy together, and its limit.
-    pub(crate) memory: Option<[u64; 2]>,
-    /// The number of keys in the state, if it has keys.
-    pub(crate) keys: Option<u64>,
-    /// The size of the state, and its limit.
-    pub(crate) data: Option<[u64; 2]>,
-    /// The error for writes that add data, while they are refused.
-    pub(crate) no_room: Option<&'static str>,
-    /// The same error, if other nodes have room.
-    pub(crate) less_room: Option<&'static str>,
+    pub clients: u64,
     /// The number of clients that were refused since the start, if it is counted.
-    pub(crate) refused: Option<u64>,
-    /// Whether new clients are refused, because all places are taken.
-    pub(crate) is_full: bool,
+    pub refused_clients: Option<u64>,
+    /// Whether new clients are refused, because there are too many.
+    pub refuses_clients: bool,
+    /// The number of commands received since the start.
+    pub commands: u64,
+    /// The memory that clients occupy together.
+    pub client_memory_bytes: Option<u64>,
+    /// The limit for that memory.
+    pub client_memory_limit_bytes: Option<u64>,
+    /// The number of items in the state, if it has countable ones, such as rows. The status and
+    /// the metrics call it `keys`.
+    pub items: Option<u64>,
+    /// The size of the state.
+    pub data_bytes: Option<u64>,
+    /// The limit for that size.
+    pub data_limit_bytes: Option<u64>,
+    /// The error for writes that add data, while they are refused.
+    pub no_room: Option<&'static str>,
+    /// The same error, if other nodes have room.
+    pub less_room: Option<&'static str>,
 }
 
-/// The fronts of the other nodes.
-pub(crate) trait Peers {
+/// The fronts of the other nodes, for messages beside those of Raft. [`Front::receive`] gets them.
+pub trait Peers {
     /// Sends an opaque message once. It may be lost. Returns false if it was certainly not sent, for example because the
     /// peer has not announced that it takes such messages.
     fn send(&mut self, to: Member, message: &[u8]) -> bool;
@@ -55,36 +57,58 @@ pub(crate) trait Peers {
     fn share_commit(&mut self, peer: Member);
 }
 
-/// A source of requests with sockets in the replica thread's poller.
+/// A source of requests with sockets in the poller of the driving thread. [The module](crate::front)
+/// describes a turn of that thread, and has an example.
 ///
-/// It owns all poller tokens from [`FRONT_TOKENS`] on. The defaults are those of a front without clients.
-pub(crate) trait Front<S: StateMachine>: Send {
-    /// Sets the TLS keys for its connections.
-    fn secure(&mut self, _security: Security) {}
+/// No method may block: heartbeats wait meanwhile. A panic stops the server.
+pub trait Front<S: StateMachine>: Send {
+    /// Returns the password that the front requires of its clients. The server refuses one that is
+    /// the secret of its peers, warns if the port for peers bypasses it, and reports in its status
+    /// if a changed password file is not used. After `None`, it checks none of this.
+    fn password(&self) -> Option<&Password>;
 
-    /// Returns a function that tells why the changed password file is not used, if there is one. It may block.
-    fn unused_passwords(&self) -> Box<dyn Fn() -> Option<String> + Send> {
-        Box::new(|| None)
-    }
+    /// Registers its listeners, with tokens from 0 to [`TOKEN_MAX`]. It is called once, before all
+    /// methods below.
+    ///
+    /// `acceptor` has the server's certificates for new connections. With `waker`, other threads
+    /// can ask for a turn.
+    ///
+    /// # Errors
+    ///
+    /// An error fails the start of the server.
+    fn start(&mut self, registry: &Registry, acceptor: Acceptor, waker: &Waker) -> io::Result<()>;
 
-    /// Registers its listeners. Threads of its own can ask for a turn with `wakeup`.
-    fn register(&mut self, _registry: &Registry, _wakeup: &Arc<Wakeup>) -> io::Result<()> {
-        Ok(())
-    }
+    /// Handles an event of one of its sockets. Events are edge-triggered.
+    fn on_ready(&mut self, event: &Event, registry: &Registry);
 
-    /// Handles an event of one of its sockets.
-    fn on_ready(&mut self, _event: &Event, _registry: &Registry) {}
-
-    /// Reads and parses requests, with a limit for each connection, and one for all calls until the next [`Front::flush`].
-    /// The state machine is absent during its calls.
+    /// Appends new requests, each with the next id of `ids`. A turn may have several calls, so a
+    /// front should limit the work of all calls until the next [`Front::flush`].
+    ///
+    /// Pending requests take effect in no guaranteed order: a query can miss an earlier command, and
+    /// a command can succeed after an earlier one has failed. Where the order matters, wait for the
+    /// answer. Use each id once. A front that invents its ids stops the server.
+    ///
+    /// `machine` is absent while the state machine is being called. It may lack acknowledged
+    /// commands: only a [`Request::Query`] reads with a guarantee.
     fn take_requests(
         &mut self,
-        _ids: &mut RequestIds,
-        _machine: Option<&S>,
-        _status: &dyn Fn() -> ServerStatus,
-        _requests: &mut Vec<(RequestId, Request<S>)>,
-    ) {
-    }
+        ids: &mut RequestIds,
+        machine: Option<&S>,
+        status: &dyn Fn() -> ServerStatus,
+        requests: &mut Vec<(RequestId, Request<S>)>,
+    );
+
+    /// Receives the result of a request. Results can come in another order than their requests.
+    /// [`ClientError::retry`] says whether a failed request may have taken effect.
+    ///
+    /// A server that stops drops its front without further answers. The outcome of the pending
+    /// requests is unknown.
+    fn answer(&mut self, request: RequestId, result: Result<Answer<S::Reply>, ClientError>);
+
+    /// Writes buffered replies at the end of a turn, up to a limit. Returns whether another call
+    /// would write more at once. A full socket does not count: its event starts the next turn.
+    /// A server that stops repeats the call up to a million times.
+    fn flush(&mut self, registry: &Registry) -> bool;
 
     /// Handles an opaque message of a peer.
     fn receive(&mut self, _from: Member, _message: Bytes) {}
@@ -94,14 +118,14 @@ pub(crate) trait Front<S: StateMachine>: Send {
         false
     }
 
-    /// Returns the address and the name of the client that sent one of its requests.
+    /// Returns the address and the name of the client that sent one of its requests, for the audit log.
     fn client_of(&self, _request: RequestId) -> Option<String> {
         None
     }
 
     /// Returns the counters for the status.
-    fn served(&self) -> Served {
-        Served::default()
+    fn status(&self) -> FrontStatus {
+        FrontStatus::default()
     }
 
     /// Returns whether [`Front::take_notes`] would return any.
@@ -109,7 +133,8 @@ pub(crate) trait Front<S: StateMachine>: Send {
         false
     }
 
-    /// Returns its new notes for the history. They include all failures of its requests, except those of orders.
+    /// Returns its new notes for the history. They should include all failures of its requests, except
+    /// the administrative ones, which the server notes itself.
     fn take_notes(&mut self) -> Vec<Note> {
         Vec::new()
     }
@@ -119,13 +144,10 @@ pub(crate) trait Front<S: StateMachine>: Send {
         false
     }
 
-    /// Returns whether another turn would make progress, if the state machine is at hand.
+    /// Returns whether another turn would make progress, unless the state machine is being called.
     fn has_work(&self) -> bool {
         false
     }
-
-    /// Answers one of its requests.
-    fn answer(&mut self, _request: RequestId, _result: Result<Answer<S::Reply>, ClientError>) {}
 
     /// Refuses one of its changes of membership, with a sentence that says more than the error.
     fn refuse_change(&mut self, request: RequestId, error: ClientError, _explained: &str) {
@@ -135,22 +157,42 @@ pub(crate) trait Front<S: StateMachine>: Send {
     /// Called after all pending input was processed, to answer clients that wait for progress of the node.
     fn settled(&mut self, _replica: &Replica<S>, _peers: &mut dyn Peers) {}
 
-    /// Returns the time at which it needs another turn even without input.
+    /// Returns the time at which it needs another turn even without input, by [`clock`](crate::os::clock).
     fn next_deadline(&self) -> Option<Time> {
         None
     }
-
-    /// Writes buffered replies at the end of a turn, up to a limit. Returns whether another call would write more.
-    fn flush(&mut self, _registry: &Registry) -> bool {
-        false
-    }
 }
 
-/// The first poller token that belongs to a front.
-pub(crate) const FRONT_TOKENS: usize = usize::MAX / 2;
+/// The largest poller token that belongs to a front, a power of two. The server has those above it.
+pub const TOKEN_MAX: usize = usize::MAX / 2 + 1;
 
 /// No front: only the in-process client sends requests.
 #[derive(Debug)]
 pub(crate) struct NoFront;
 
-impl<S: StateMachine> Front<S> for NoFront {}
+impl<S: StateMachine> Front<S> for NoFront {
+    fn password(&self) -> Option<&Password> {
+        None
+    }
+
+    fn start(&mut self, _: &Registry, _: Acceptor, _: &Waker) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn on_ready(&mut self, _: &Event, _: &Registry) {}
+
+    fn take_requests(
+        &mut self,
+        _: &mut RequestIds,
+        _: Option<&S>,
+        _: &dyn Fn() -> ServerStatus,
+        _: &mut Vec<(RequestId, Request<S>)>,
+    ) {
+    }
+
+    fn answer(&mut self, _: RequestId, _: Result<Answer<S::Reply>, ClientError>) {}
+
+    fn flush(&mut self, _: &Registry) -> bool {
+        false
+    }
+}

@@ -7,13 +7,17 @@
 use std::fmt;
 use std::future::poll_fn;
 use std::sync::Arc;
+use std::time::Duration;
 
 use raft_core::replica::{Replica, StateMachine};
 use raft_core::{Leadership, Term, Time};
 
-use crate::base::clock;
-use crate::base::serving::{Service, WOULD_DEADLOCK};
-use crate::base::slot::Slot;
+use crate::os::clock;
+use crate::threads::serving::{Service, WOULD_DEADLOCK};
+use crate::threads::slot::Slot;
+
+/// How long a leader that stops keeps running after it transferred leadership: a few heartbeats.
+pub(crate) const GOODBYE: Duration = Duration::from_millis(150);
 
 /// The latest report to one receiver.
 #[derive(Debug, Default)]
@@ -189,7 +193,7 @@ mod tests {
 
     /// Returns the state of a node with this token.
     fn state(token: Option<u64>) -> Leadership {
-        let identity = crate::base::fixtures::identity(1);
+        let identity = crate::fixtures::identity(1);
         let restored = Restored::new(identity, Configuration::of_voters([identity.member]));
         let node = Node::new(Time(0), Options::default(), restored, 0).unwrap();
         let mut state = node.leadership(Time(0));

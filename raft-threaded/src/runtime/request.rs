@@ -1,18 +1,18 @@
-//! Requests to a replica, and their answers. Clients in this process and [fronts](super::front) use the same ones.
+//! Requests to a replica, and their answers. Clients in this process and [fronts](crate::front) use the same ones.
 
 use bytes::Bytes;
-use raft_core::replica::{Position, Serial, SessionId, Stale, StateMachine};
+use raft_core::replica::{Position, Serial, SessionId, Setting, Stale, StateMachine};
 use raft_core::wal::{Chunk, SnapshotError};
 use raft_core::{
     ClusterId, Consistency, EntryId, MemberChange, MembershipChange, NodeId, Outcome, RequestId,
-    Span, Term,
+    Term,
 };
 
-use crate::types::membership::{Force, Joiner, Move};
+use crate::membership::{Force, Joiner, Move};
 
 /// A request for the replica.
 #[derive(Debug)]
-pub(crate) enum Request<S: StateMachine> {
+pub enum Request<S: StateMachine> {
     /// Replicate a command.
     Propose(S::Command),
     /// Replicate a command in this term or not at all.
@@ -37,52 +37,70 @@ pub(crate) enum Request<S: StateMachine> {
 
 /// The result of a request that has succeeded.
 #[derive(Debug)]
-pub(crate) enum Answer<R> {
+pub enum Answer<R> {
     /// The reply to a command or a query.
     Reply(R),
+    /// The answer to [`Request::QueryStale`].
     Stale(Stale<R>),
+    /// The session that [`Request::Register`] has opened, or [`Request::EndSession`] has ended.
     Session(SessionId),
+    /// The answer to any other request.
     Admin(AdminOutcome),
 }
 
-/// A generator of unique request ids.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct RequestIds(u64);
+/// The source of the ids of all requests to one replica. Create one only for the tests of a front.
+#[derive(Debug, Default)]
+pub struct RequestIds(u64);
 
 impl RequestIds {
-    pub(crate) const fn next(&mut self) -> RequestId {
+    /// Returns an id that is greater than all before.
+    pub const fn next(&mut self) -> RequestId {
         self.0 += 1;
+        RequestId(self.0)
+    }
+
+    pub(crate) const fn last(&self) -> RequestId {
         RequestId(self.0)
     }
 }
 
 /// An administrative request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum AdminOp {
+pub enum AdminOp {
+    /// Change the members.
     Members(MemberOp),
+    /// Change the leader.
     Leader(LeaderOp),
     /// Let the members agree on a version of the commands.
     AgreeVersion(u32),
+    /// Act on this node alone.
     Local(LocalOp),
 }
 
 /// A change of the members.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum MemberOp {
+pub enum MemberOp {
     /// Ask these nodes for the ids of their stores, then add them.
     Attach {
+        /// The new members.
         joiners: Vec<Joiner>,
+        /// The entry that must have created the current configuration, if any.
         expect: Option<EntryId>,
     },
     /// Check that a member answers at its new address, then change the address in the configuration.
     Move {
+        /// The member and its new address.
         to: Move,
+        /// The entry that must have created the current configuration, if any.
         expect: Option<EntryId>,
+        /// Whether to skip the check.
         force: Force,
     },
     /// Ask a node for the id of its store, then put that store in the place of the member's.
     Replace {
+        /// The member, and the address of its replacement.
         place: Move,
+        /// The entry that must have created the current configuration, if any.
         expect: Option<EntryId>,
     },
     /// Change the membership.
@@ -91,7 +109,7 @@ pub(crate) enum MemberOp {
 
 /// A change of the leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum LeaderOp {
+pub enum LeaderOp {
     /// Transfer leadership to the given voter, or to the most suitable one.
     Transfer(Option<NodeId>),
     /// Transfer leadership because this node, which leads, is stopping.
@@ -104,7 +122,7 @@ pub(crate) enum LeaderOp {
 
 /// A request that this node carries out without others.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum LocalOp {
+pub enum LocalOp {
     /// Create a cluster with this node as its only voter.
     Init {
         /// The node that was meant.
@@ -116,6 +134,7 @@ pub(crate) enum LocalOp {
     Solo {
         /// The cluster that the node must belong to, or `None` for any.
         expect: Option<ClusterId>,
+        /// Whether to skip the check.
         force: Force,
     },
     /// Delete all data of this node.
@@ -132,22 +151,10 @@ pub(crate) enum LocalOp {
     Set(Setting),
 }
 
-/// A setting that a program changes while the server runs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Setting {
-    /// Record the content of commands, too.
-    WholeCommands,
-    /// Compare the states of the members at this interval.
-    CompareInterval(Span),
-    /// Keep events in this much memory.
-    EventBytes(usize),
-    /// Let the log grow to this multiple of the latest snapshot.
-    SnapshotDistanceFactor(u32),
-}
-
 impl MemberOp {
     /// Returns the entry that must have created the current configuration, if the request requires one.
-    pub(crate) const fn expected(&self) -> Option<EntryId> {
+    #[must_use]
+    pub const fn expected(&self) -> Option<EntryId> {
         match self {
             Self::Attach { expect, .. }
             | Self::Move { expect, .. }
@@ -167,15 +174,6 @@ impl MemberOp {
             Self::Change(change) => change.changes.iter_mut().filter_map(address_mut).collect(),
         }
     }
-
-    /// Returns whether the request adds nodes to the cluster.
-    pub(super) fn adds_nodes(&self) -> bool {
-        match self {
-            Self::Attach { .. } | Self::Replace { .. } => true,
-            Self::Move { .. } => false,
-            Self::Change(change) => change.changes.iter().any(|change| change.added().is_some()),
-        }
-    }
 }
 
 const fn address_mut(change: &mut MemberChange) -> Option<&mut String> {
@@ -190,9 +188,9 @@ const fn address_mut(change: &mut MemberChange) -> Option<&mut String> {
     }
 }
 
-/// The result of a request that succeeded.
+/// The result of an administrative request that succeeded.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum AdminOutcome {
+pub enum AdminOutcome {
     /// The outcome that the node returned.
     Node(Outcome),
     /// The cluster that was to be created exists already, with this node as a member.

@@ -11,9 +11,9 @@ use raft_core::collections::IdMap;
 /// Capacity for recent requests.
 const PLACES: usize = 4_096;
 
-/// A map from request ids to waiting clients.
+/// A map from request ids to waiting clients. It is fastest if requests end roughly in order.
 #[derive(Debug)]
-pub(crate) struct RequestMap<W> {
+pub struct RequestMap<W> {
     /// The id of the first request in `late`.
     first: u64,
     /// Clients of recent requests. The first one is never `None`.
@@ -40,7 +40,7 @@ impl<W> RequestMap<W> {
     }
 
     /// Returns the client of a request, if it still waits.
-    pub(crate) fn get(&self, request: RequestId) -> Option<&W> {
+    pub fn get(&self, request: RequestId) -> Option<&W> {
         match self.place(request) {
             Some(place) => self.late.get(place)?.as_ref(),
             None => self.early.get(&request),
@@ -56,7 +56,7 @@ impl<W> RequestMap<W> {
     }
 
     /// Adds a client. Its request id must be greater than all before.
-    pub(crate) fn insert(&mut self, request: RequestId, waiter: W) {
+    pub fn insert(&mut self, request: RequestId, waiter: W) {
         if self.late.is_empty() {
             self.first = self.first.max(request.0);
             // The ring begins at its start again, which is more likely to be in the cache.
@@ -85,7 +85,7 @@ impl<W> RequestMap<W> {
     }
 
     /// Removes and returns the client of a request, if it still waits.
-    pub(crate) fn remove(&mut self, request: RequestId) -> Option<W> {
+    pub fn remove(&mut self, request: RequestId) -> Option<W> {
         let Some(place) = self.place(request) else {
             return self.early.remove(&request);
         };

@@ -9,24 +9,25 @@ use std::time::Duration;
 
 use tracing::warn;
 
-use crate::base::channel::{Receiver, RecvTimeoutError, Sender, bounded};
-use crate::base::clock;
-use crate::base::disk_limit::DiskLimit;
-use crate::base::inbox::Outlet;
-use crate::base::mutex::lock;
-use crate::base::process::{let_allocator_purge, memory_bytes, memory_limit_bytes};
-use crate::base::threads::spawn;
+use crate::mutex::lock;
 use crate::net::certificate_expiry::Expiry;
+use crate::net::password::Password;
 use crate::net::security::Security;
+use crate::os::clock;
+use crate::os::disk_limit::DiskLimit;
+use crate::os::memory::{let_allocator_purge, memory_bytes, memory_limit_bytes};
+use crate::status::health::HealthIssue;
+use crate::status::{CertificateStatus, SpaceStatus};
 use crate::storage::disk::file::{FileDisk, space_of};
 use crate::storage::disk::lock::Tenure;
 use crate::storage::folder::saved_recordings::Cause;
 use crate::storage::log::writer::LogEvent;
 use crate::storage::usage::Usage;
 use crate::storage::usage::disk::DiskGauge;
+use crate::threads::channel::{Receiver, RecvTimeoutError, Sender, bounded};
+use crate::threads::inbox::Outlet;
+use crate::threads::spawn;
 use crate::transport::tcp::tls_probe::Reconnection;
-use crate::types::status::{CertificateStatus, SpaceStatus};
-use crate::types::trouble::HealthIssue;
 
 /// Interval of the measurements.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -59,7 +60,8 @@ struct Watch {
     /// On a host, it measures the space and warns of a full disk. `None` on a server.
     host_gauge: Option<DiskGauge>,
     security: Security,
-    unused_passwords: Box<dyn Fn() -> Option<String> + Send>,
+    /// The password of the front, whose file may change.
+    password: Option<Password>,
     /// Finds out whether other nodes would still accept a new connection of this one.
     reconnection: Reconnection,
     /// Warns of certificates that expire.
@@ -99,7 +101,7 @@ impl Watch {
             memory_limit_bytes: memory_limit_bytes(),
             certificates,
             secret_round: self.security.secret_round(),
-            unused_passwords: (self.unused_passwords)(),
+            unused_passwords: self.password.as_ref().and_then(Password::unused),
             recordings: recordings
                 .iter()
                 .map(|file| file.display().to_string())
@@ -220,7 +222,7 @@ impl Resources {
         segment_bytes: u64,
         host_gauge: Option<DiskGauge>,
         security: Security,
-        unused_passwords: Box<dyn Fn() -> Option<String> + Send>,
+        password: Option<Password>,
         log: Outlet<LogEvent>,
     ) -> Self {
         let mut watch = Watch {
@@ -229,7 +231,7 @@ impl Resources {
             segment_bytes,
             host_gauge,
             security,
-            unused_passwords,
+            password,
             reconnection: Reconnection::default(),
             expiry: Expiry::default(),
             almost_full: false,

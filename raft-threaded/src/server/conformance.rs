@@ -36,11 +36,11 @@ use std::time::Duration;
 use raft_core::replica::{Applied, RequestError, Serde, StateMachine};
 use raft_core::{Bytes, NodeId};
 
-use crate::base::clock;
+use crate::client::Client;
+use crate::error::{ClientError, StartError};
+use crate::membership::{Joiner, MemberRole};
+use crate::os::clock;
 use crate::server::Server;
-use crate::server::client::Client;
-use crate::types::error::{ClientError, StartError};
-use crate::types::membership::{Joiner, MemberRole};
 
 /// Time limit for each step of the test.
 const STEP_TIMEOUT: Duration = Duration::from_secs(60);

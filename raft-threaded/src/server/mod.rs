@@ -1,68 +1,60 @@
 //! Starting and stopping a server in your own program.
 
-pub(crate) mod client;
 pub mod conformance;
-#[cfg(test)]
-mod counter;
-pub(crate) mod feed;
-#[cfg(feature = "metrics")]
-pub(crate) mod metrics;
 pub(crate) mod network;
-pub(crate) mod ports;
-pub(crate) mod start;
+mod start;
 
-use std::fmt;
-use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::task::Waker;
 use std::thread::JoinHandle;
 use std::time::Duration;
+use std::{fmt, io};
 
 use mio::Registry;
-use raft_core::replica::{FormationWait, RequestError, StateMachine};
+use raft_core::replica::{FormationWait, RequestError, Setting, StateMachine};
 use raft_core::wal::{Wal, WalOptions};
 use raft_core::{
-    Configuration, Identity, Options, PeerList, Rejection, RestoreError, Restored, TransferRefusal,
+    Configuration, Identity, Options, PeerList, Rejection, RestoreError, Restored, Span,
+    TransferRefusal,
 };
 use tracing::{info, warn};
 
-use crate::base::channel::Receiver;
-use crate::base::clock;
-use crate::base::inbox::{self, Wakeup};
-use crate::base::threads::spawn;
+use crate::client::Client;
+use crate::client::handle::ServerHandle;
+use crate::error::peers::PeersError;
+use crate::error::{ClientError, StartError, StopError};
+use crate::net::client_port::{Acceptor, Endpoint};
 use crate::net::listener::listen;
-use crate::net::security::{Credentials, Security};
+use crate::net::security::{Credentials, Security, check_client_port, check_password};
 #[cfg(feature = "tls")]
 use crate::net::tls::{Secret, TlsOptions};
+use crate::os::clock;
+use crate::ports::Ports;
 use crate::runtime::front::{Front, NoFront};
-use crate::runtime::group::calls::{Call, FormationCall};
-use crate::runtime::leadership::LeadershipEvents;
+use crate::runtime::group::calls::{Call, PeersCall};
+use crate::runtime::leadership::{GOODBYE, LeadershipEvents};
 use crate::runtime::main_loop::io::Io;
 use crate::runtime::main_loop::threads::{self, CallLimits, Threads};
-use crate::runtime::main_loop::{MainLoop, StopFlag, TCP_TOKENS};
+use crate::runtime::main_loop::{LOG_EVENTS_WAITING, MainLoop, StopFlag, TCP_TOKENS, poller};
 use crate::runtime::report::recorder::Recorder;
-use crate::runtime::request::Setting;
 use crate::runtime::resources::Resources;
-use crate::server::client::Client;
-use crate::server::ports::Ports;
-use crate::server::start::{LOG_EVENTS_WAITING, ServerHandle, poller, start_replica, versions};
+use crate::server::start::{Files, start_engine, versions};
+use crate::status::ServerStatus;
 use crate::storage::disk::file::FileDisk;
 use crate::storage::folder::recordings::{RecordError, save_recording};
 use crate::storage::folder::{identity_of, open, recovery};
 use crate::storage::log::writer::{self, LogWork};
-use crate::storage::snapshots::{AbortableStore, SnapshotThreads};
+use crate::threads::channel::Receiver;
+use crate::threads::inbox::{self, Wakeup};
+use crate::threads::spawn;
 use crate::transport::custom::CustomTransport;
 use crate::transport::tcp::Tcp;
 use crate::transport::tcp::heartbeat_repeater::Timing;
-use crate::transport::{Introduction, MESSAGE_OVERHEAD_BYTES, Mailbox, PeerTransport, Transport};
-use crate::types::error::{ClientError, StartError, StopError};
-use crate::types::peers_error::PeersError;
-use crate::types::status::ServerStatus;
+use crate::transport::{Introduction, Mailbox, PeerTransport, Transport, frame_bytes_max};
 
-/// How long a leader that stops keeps running after it transferred leadership: a few heartbeats.
-pub(crate) const GOODBYE: Duration = Duration::from_millis(150);
 const NOBODY_ELSE: RequestError =
     RequestError::Rejected(Rejection::Transfer(TransferRefusal::NobodyElse));
 /// Number of unused log files kept for reuse. By default, two segments are written between two snapshots.
@@ -120,7 +112,22 @@ impl ServerOptions {
         }
     }
 
-    pub(crate) const fn credentials(&self) -> Credentials<'_> {
+    /// Checks that neither the port for peers nor that of a [front](crate::front) admits strangers.
+    /// The start does so too, but this needs no data folder.
+    ///
+    /// # Errors
+    ///
+    /// If a port beyond loopback is unprotected and its network is not trusted, or if the password
+    /// is the secret.
+    pub fn check_ports(&self, clients: &Endpoint) -> Result<(), StartError> {
+        let credentials = self.credentials();
+        let password = clients.password.as_ref();
+        credentials.check_peer_port(self.listen)?;
+        check_client_port(clients.address, password, clients.trusts_network)?;
+        check_password(password, credentials.secret)
+    }
+
+    const fn credentials(&self) -> Credentials<'_> {
         Credentials {
             #[cfg(feature = "tls")]
             tls: self.tls.as_ref(),
@@ -137,6 +144,7 @@ impl ServerOptions {
 /// | --- | --- |
 /// | start | [`init`](crate::init) or [`init_joiner`](crate::init_joiner) once, then [`Server::start`] |
 /// | start over a custom transport | [`Server::start_with_transport`] |
+/// | start with a client protocol of your own | [`Server::start_with_front`] |
 /// | form a cluster, replace lost disks, change all addresses | [`init_if_empty`](crate::init_if_empty), [`Server::set_peers`], [`Server::waiting_for`] |
 /// | send commands and queries, change the members | [`Server::client`]; from other processes: [`Server::serve_clients`] |
 /// | act only while leading | [`Server::leadership`] |
@@ -199,20 +207,28 @@ where
         })
     }
 
-    pub(crate) fn start_with_front<F: Front<S> + 'static>(
+    /// Starts a server that also serves a protocol of your own on its driving thread.
+    /// [`front`](crate::front) has an example. The server does not know the front's addresses, so
+    /// bind them with [`Endpoint::listen`], which refuses one that would admit strangers.
+    ///
+    /// # Errors
+    ///
+    /// As [`Server::start`], if the password of the front is the secret, or if [`Front::start`] fails.
+    pub fn start_with_front<F: Front<S> + 'static>(
         options: ServerOptions,
         machine: S,
-        mut front: F,
+        front: F,
     ) -> Result<Self, StartError> {
         let credentials = options.credentials();
         credentials.check_peer_port(options.listen)?;
+        check_password(front.password(), credentials.secret)?;
+        let has_password = front.password().is_some();
         let security = credentials.load(|| Ok(identity_of(&options.data)?.member.node))?;
         // Listen before opening the log: a start that fails because the port is in use must not consume a boot
         // number.
         let listener = listen(options.listen, "peers")?;
         let frame_bytes_max = frame_bytes_max(&options.node);
         let timing = Timing::of(&options.node);
-        front.secure(security.clone());
         let keys = security.clone();
         let peers = listener.local_addr().ok();
         let mut server =
@@ -225,6 +241,9 @@ where
                 Ok(Box::new(tcp))
             })?;
         server.ports.peers = peers;
+        if has_password {
+            server.ports.warn_of_open_peer_port();
+        }
         Ok(server)
     }
 
@@ -259,11 +278,12 @@ where
         let members = latest(&restored);
         warn_of_addresses(&members, &*transport);
         transport.set_members(&members, clock::now());
+        let waker = Waker::from(Arc::clone(&wakeup));
         front
-            .register(&registry, &wakeup)
-            .map_err(StartError::system("cannot poll the client port"))?;
+            .start(&registry, Acceptor(security.clone()), &waker)
+            .map_err(StartError::system("cannot start the front for clients"))?;
 
-        let store = AbortableStore::open(snapshots)
+        let files = Files::new((wal, restored), disk.clone(), snapshots)
             .map_err(|error| recovery(&options.data, error.into()))?;
         let (log_outlet, log_events) = inbox::inbox(LOG_EVENTS_WAITING, &wakeup);
         let (jobs, jobs_taken) = writer::queue();
@@ -272,17 +292,16 @@ where
             options.log.segment_bytes,
             None,
             security.clone(),
-            front.unused_passwords(),
+            front.password().cloned(),
             log_outlet.clone(),
         );
-        let node = (options.node, restored);
         let served = (machine, front);
-        let (replicas, handle, SnapshotThreads { threads, ended }) =
-            start_replica(node, served, store, &wakeup, None)?;
+        let started = start_engine(options.node, files, served, &*transport, &wakeup, None)?;
         let mut io = Io::new(registry, transport, resources);
         io.recorder = Recorder::start(options.data, identity.member.node);
-        let main_loop = MainLoop::new(io, (Box::new(jobs), log_events), replicas, &wakeup);
-        let write = move || writer::run(LogWork::new(wal, log_outlet, ended), &jobs_taken);
+        let main_loop = MainLoop::new(io, (Box::new(jobs), log_events), started.replicas, &wakeup);
+        let work = LogWork::new(started.log, log_outlet);
+        let write = move || writer::run(work, &jobs_taken);
         let log =
             spawn("raft-log", write).map_err(StartError::system("cannot start the log thread"))?;
         let stopped = main_loop.stop_flag();
@@ -301,10 +320,10 @@ where
         };
         Ok(Self {
             identity,
-            handle,
+            handle: started.handle,
             replica: Some(replica),
             log: Some(log),
-            snapshots: threads,
+            snapshots: started.snapshot_threads,
             ports: Ports::new(security),
         })
     }
@@ -337,7 +356,7 @@ where
     /// use raft_core::{NodeId, PeerList};
     /// use raft_threaded::{Secret, Server, ServerOptions, init_if_empty, parse_nodes};
     /// # use raft_core::replica::Serde;
-    /// # mod counter { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/server/counter.rs")); }
+    /// # mod counter { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/client/counter.rs")); }
     /// # use counter::Counter;
     ///
     /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -358,7 +377,7 @@ where
     /// If the list is invalid or lacks this node, or the server has one already. Addresses that are
     /// only for listening, such as `0.0.0.0:7101`, are invalid.
     pub fn set_peers(&self, peers: PeerList) -> Result<(), PeersError> {
-        let begin = |done| FormationCall::Begin(peers, done);
+        let begin = |done| PeersCall::Begin(peers, done);
         let requests = self.client().requests;
         requests.formation(begin).wait()??;
         requests.handle.has_peer_list.store(true, Ordering::Relaxed);
@@ -416,7 +435,7 @@ where
     ///
     /// If the server has stopped.
     pub fn compare_states(&self, interval: Duration) -> Result<(), ClientError> {
-        let setting = Setting::CompareInterval(clock::span(interval));
+        let setting = Setting::CompareInterval(Span::from(interval));
         self.client().requests.set(setting).wait()
     }
 
@@ -600,11 +619,6 @@ impl<S: StateMachine> Drop for Server<S> {
         // There is no caller to report an error to.
         let _ = self.join();
     }
-}
-
-/// Returns the length of the largest message with new entries, by which queues are sized.
-pub(crate) fn frame_bytes_max(options: &Options) -> u64 {
-    options.append_bytes_max.max(options.command_bytes_max) + MESSAGE_OVERHEAD_BYTES
 }
 
 /// Logs the invalid addresses of members. Peers still try them as they are stored.

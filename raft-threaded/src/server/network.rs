@@ -9,27 +9,24 @@ use raft_core::replica::StateMachine;
 use raft_core::wal::{Disk, RecoveryError, Wal, WalOptions};
 use raft_core::{Boot, ClusterId, Configuration, NodeId, Options, RestoreError};
 
-use crate::base::channel;
-use crate::base::inbox;
-use crate::base::random::random;
-use crate::base::serving::{Service, WOULD_DEADLOCK};
-use crate::base::threads::spawn;
+use crate::error::StartError;
+use crate::os::random::random;
+use crate::ports::Ports;
 use crate::runtime::front::NoFront;
-use crate::runtime::main_loop::MainLoop;
 use crate::runtime::main_loop::io::Io;
 use crate::runtime::main_loop::shared::{Entry, SharedThread};
+use crate::runtime::main_loop::{LOG_EVENTS_WAITING, MainLoop, poller};
 use crate::runtime::resources::Resources;
-use crate::server::ports::Ports;
-use crate::server::start::{LOG_EVENTS_WAITING, poller, start_replica, versions};
+use crate::server::start::{Files, start_engine, versions};
 use crate::server::{Driver, Server};
 use crate::storage::disk::memory::MemoryDisk;
 use crate::storage::identity::new_member;
 use crate::storage::log::InlineLog;
 use crate::storage::log::writer::LogWork;
-use crate::storage::snapshots::{AbortableStore, SnapshotThreads};
+use crate::threads::serving::{Service, WOULD_DEADLOCK};
+use crate::threads::{channel, inbox, spawn};
 use crate::transport::Introduction;
 use crate::transport::in_process::{Exchange, address_of};
-use crate::types::error::StartError;
 
 /// Servers in one process that exchange messages in memory.
 ///
@@ -47,7 +44,7 @@ use crate::types::error::StartError;
 /// use raft_core::NodeId;
 /// # use raft_core::replica::Serde;
 /// use raft_threaded::{Network, NetworkOptions, Server};
-/// # mod counter { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/server/counter.rs")); }
+/// # mod counter { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/client/counter.rs")); }
 /// # use counter::Counter;
 ///
 /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -205,8 +202,7 @@ impl Network {
         let mut port = (self.exchange)
             .join(introduction, Arc::clone(self.shared.wakeup()))
             .ok_or(StartError::Running { node })?;
-        let snapshots = AbortableStore::open(disk.clone()).map_err(RecoveryError::from)?;
-        let (wal, restored) = Wal::recover(disk, options.log)?;
+        let (wal, restored) = Wal::recover(disk.clone(), options.log)?;
         introduction.boot = restored.boot;
         port.introduce(introduction);
 
@@ -214,14 +210,13 @@ impl Network {
         let registry = registry.map_err(StartError::system("cannot create a poller"))?;
         let wakeup = self.shared.wakeup();
         let shared = Some(Arc::clone(&self.shared));
-        let node = (options.node, restored);
+        let files = Files::new((wal, restored), disk.clone(), disk).map_err(RecoveryError::from)?;
         let served = (machine, NoFront);
-        let (replicas, handle, SnapshotThreads { threads, ended }) =
-            start_replica(node, served, snapshots, wakeup, shared)?;
+        let started = start_engine(options.node, files, served, &port, wakeup, shared)?;
         let (log_outlet, log_events) = inbox::silent(LOG_EVENTS_WAITING);
-        let log = Box::new(InlineLog::new(LogWork::new(wal, log_outlet, ended)));
+        let log = Box::new(InlineLog::new(LogWork::new(started.log, log_outlet)));
         let io = Io::new(registry, Box::new(port), Resources::default());
-        let main_loop = MainLoop::new(io, (log, log_events), replicas, wakeup);
+        let main_loop = MainLoop::new(io, (log, log_events), started.replicas, wakeup);
         let stopped = main_loop.stop_flag();
         let (ends, ended) = channel::bounded(1);
         let main_loop = Box::new(main_loop);
@@ -231,14 +226,14 @@ impl Network {
         });
         Ok(Server {
             identity,
-            handle,
+            handle: started.handle,
             replica: Some(Driver {
                 ended,
                 stopped,
                 threads: None,
             }),
             log: None,
-            snapshots: threads,
+            snapshots: started.snapshot_threads,
             ports: Ports::default(),
         })
     }

@@ -1,64 +1,30 @@
 //! The steps that start every server, with sockets or in one process.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::thread::JoinHandle;
 
-use mio::{Poll, Registry};
-use raft_core::replica::{MachineFailure, StateMachine};
-use raft_core::wal::{Disk, RecoveryError};
-use raft_core::{Options, Restored, Versions};
+use raft_core::engine::{Engine, EngineOptions, LogWorker, OpenError, Storage};
+use raft_core::replica::{MachineFailure, ReplicaOptions, StateMachine};
+use raft_core::wal::{Disk, DiskError, RecoveryError, SnapshotStore, Wal};
+use raft_core::{Options, Restored, Span, Versions};
 use tracing::info;
 
-use crate::base::inbox::Wakeup;
-use crate::base::random::random;
+use crate::address::check_not_for_listening;
+use crate::client::handle::ServerHandle;
+use crate::error::StartError;
+use crate::os::clock;
+use crate::os::random::random;
+use crate::ports::Counts;
 use crate::runtime::front::Front;
 use crate::runtime::group::SendMachine;
-use crate::runtime::group::calls::CallOutlet;
-use crate::runtime::main_loop::WAKER;
 use crate::runtime::main_loop::io::LocalReplicas;
 use crate::runtime::main_loop::shared::SharedThread;
+use crate::runtime::report::incidents::MEMORY_BYTES;
 use crate::runtime::single::Single;
-use crate::server::feed::Feed;
-use crate::server::ports::Counts;
-use crate::storage::snapshots::{AbortableStore, SnapshotThreads, SnapshotWorkers};
-use crate::types::error::StartError;
-
-/// Capacity of the queue of results from the log thread: more than the writes and reads that a node has in flight.
-pub(crate) const LOG_EVENTS_WAITING: usize = 1_024;
-
-/// The client's side of a server.
-pub(crate) struct ServerHandle<S: StateMachine> {
-    pub(crate) calls: CallOutlet<S>,
-    /// The thread whose servers clients can drive, if any.
-    pub(crate) shared: Option<Arc<SharedThread>>,
-    /// Counters of the ports for clients in other processes.
-    pub(crate) counts: Arc<Counts>,
-    pub(crate) feed: Arc<Feed>,
-    /// Whether the server has a list of peers, so that it can get a cluster without a call.
-    pub(crate) has_peer_list: Arc<AtomicBool>,
-}
-
-impl<S: StateMachine> Clone for ServerHandle<S> {
-    fn clone(&self) -> Self {
-        Self {
-            calls: self.calls.clone(),
-            shared: self.shared.clone(),
-            counts: Arc::clone(&self.counts),
-            feed: Arc::clone(&self.feed),
-            has_peer_list: Arc::clone(&self.has_peer_list),
-        }
-    }
-}
-
-/// Creates a poller, its registry for sockets, and its waker.
-pub(crate) fn poller() -> Result<(Poll, Registry, Arc<Wakeup>), StartError> {
-    let system = StartError::system("cannot create a poller");
-    let poll = Poll::new().map_err(system)?;
-    let registry = poll.registry().try_clone().map_err(system)?;
-    let wakeup =
-        Wakeup::new(&registry, WAKER).map_err(StartError::system("cannot create a waker"))?;
-    Ok((poll, registry, wakeup))
-}
+use crate::storage::disk::abortable::AbortableDisk;
+use crate::storage::snapshots::SnapshotWorkers;
+use crate::threads::inbox::Wakeup;
+use crate::transport::PeerTransport;
 
 /// Returns the versions that the program knows.
 pub(crate) fn versions(machine: &impl StateMachine) -> Result<Versions, StartError> {
@@ -67,59 +33,101 @@ pub(crate) fn versions(machine: &impl StateMachine) -> Result<Versions, StartErr
     Ok(Versions::of_program(version))
 }
 
-type Started<S> = (Box<dyn LocalReplicas>, ServerHandle<S>, SnapshotThreads);
+/// The parts of a server that its start has yet to connect.
+pub(crate) struct Started<S: StateMachine> {
+    pub(crate) replicas: Box<dyn LocalReplicas>,
+    pub(crate) handle: ServerHandle<S>,
+    pub(crate) log: LogWorker,
+    pub(crate) snapshot_threads: Vec<JoinHandle<()>>,
+}
 
-/// Starts the snapshot threads, and creates the replica with the handle for its clients.
-pub(crate) fn start_replica<
-    S: SendMachine,
-    F: Front<S> + 'static,
-    D: Disk + Clone + Send + 'static,
->(
-    (options, restored): (Options, Restored),
-    served: (S, F),
-    mut store: AbortableStore<D>,
+/// The files of a server, with its log already open.
+pub(crate) struct Files<D: Disk> {
+    pub(crate) log: (Wal<D>, Restored),
+    /// The folder, for the thread of the log.
+    pub(crate) folder: D,
+    /// The folder, for the snapshot threads.
+    pub(crate) snapshots: AbortableDisk<D>,
+    pub(crate) store: SnapshotStore<AbortableDisk<D>>,
+}
+
+impl<D: Disk + Clone> Files<D> {
+    /// Opens the snapshots beside a log.
+    pub(crate) fn new(log: (Wal<D>, Restored), folder: D, snapshots: D) -> Result<Self, DiskError> {
+        let snapshots = AbortableDisk::new(snapshots, Arc::default());
+        let store = SnapshotStore::open(snapshots.clone())?;
+        Ok(Self {
+            log,
+            folder,
+            snapshots,
+            store,
+        })
+    }
+}
+
+/// Creates the engine with the handle for its clients, and starts the snapshot threads. A server
+/// with a `shared` thread has no data folder.
+pub(crate) fn start_engine<S: SendMachine, D: Disk<File: Send> + Clone + Send + 'static>(
+    options: Options,
+    files: Files<D>,
+    (machine, front): (S, impl Front<S> + 'static),
+    transport: &dyn PeerTransport,
     wakeup: &Arc<Wakeup>,
     shared: Option<Arc<SharedThread>>,
 ) -> Result<Started<S>, StartError> {
     let seed = random()?;
-    report(&restored);
-    let stored = store.stored_beside(restored.identity.member.store);
-    let stored = stored.map_err(RecoveryError::from)?;
-    let ask = || served.0.image_context();
-    store.set_image_context(MachineFailure::catch("StateMachine::image_context", ask)?);
-    let (snapshots, threads) = SnapshotWorkers::start(store, wakeup)
+    let restored = &files.log.1;
+    report(restored);
+    let of_engine = engine_options(options, restored, transport, shared.is_none());
+    let storage = Storage::recovered(files.log, files.folder, files.store);
+    let storage = storage.map_err(RecoveryError::from)?;
+    let open = || Engine::open(clock::now(), of_engine, storage, machine, seed);
+    let (engine, log) = match MachineFailure::catch("StateMachine", open)? {
+        Ok(opened) => opened,
+        Err(OpenError::Restore(error)) => return Err(error.into()),
+        Err(error) => unreachable!("the files are open, and there is no list yet: {error}"),
+    };
+    let (snapshots, snapshot_threads) = SnapshotWorkers::start(&files.snapshots, wakeup)
         .map_err(StartError::system("cannot start the snapshot threads"))?;
-    // Servers that share a thread could not go on during a call.
-    let has_threads = shared.is_none();
-    let replica = || {
-        Single::new(
-            (options, restored, stored),
-            served,
-            snapshots,
-            wakeup,
-            has_threads,
-            seed,
-        )
-    };
-    let replica = MachineFailure::catch("StateMachine", replica).map_err(StartError::from);
-    let (replica, calls) = match replica.and_then(|replica| Ok(replica?)) {
-        Ok(replica) => replica,
-        Err(error) => {
-            // The threads keep the data folder locked, which would fail the next start.
-            for thread in threads.threads {
-                drop(thread.join());
-            }
-            return Err(error);
-        }
-    };
+    let (single, calls) = Single::new(options, engine, front, snapshots, wakeup);
     let handle = ServerHandle {
         calls,
         shared,
-        counts: Arc::new(Counts::sharing(Arc::clone(&replica.refused_by_ports))),
+        counts: Arc::new(Counts::sharing(Arc::clone(&single.refused_by_ports))),
         feed: Arc::default(),
         has_peer_list: Arc::default(),
     };
-    Ok((Box::new(replica), handle, threads))
+    Ok(Started {
+        replicas: Box::new(single),
+        handle,
+        log,
+        snapshot_threads,
+    })
+}
+
+fn engine_options(
+    node: Options,
+    restored: &Restored,
+    transport: &dyn PeerTransport,
+    has_own_threads: bool,
+) -> EngineOptions {
+    let mut options = EngineOptions::new(restored.identity.member.node, None);
+    options.replica = ReplicaOptions {
+        // Servers that share a thread could not go on during a call.
+        defers_calls: has_own_threads,
+        clock: Some(clock::now),
+        recording_bytes_max: MEMORY_BYTES,
+        ..node.into()
+    };
+    if !has_own_threads {
+        options.snapshot_check_interval = Span(0);
+    }
+    options.answers_all_questions = transport.inquiry().is_some();
+    options.is_reachable = match transport.parse_address("") {
+        Ok(_) => |address| check_not_for_listening(address).is_ok(),
+        Err(_) => |address| !address.is_empty() && check_not_for_listening(address).is_ok(),
+    };
+    options
 }
 
 fn report(restored: &Restored) {

@@ -8,11 +8,10 @@ use raft_core::NodeId;
 use raft_core::replica::HealthIssue as ReplicaIssue;
 use serde::Serialize;
 
-use crate::types::status::ServerStatus;
+use crate::status::ServerStatus;
 
 /// A reason why a replica needs attention. [The guide](crate::guide::monitoring#troubles) lists them by seriousness.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, thiserror::Error)]
-#[non_exhaustive]
 pub enum HealthIssue {
     /// It has stopped for this reason. Restart the host once the cause is gone, or replace the replica
     /// if the others have a leader.
@@ -80,7 +79,7 @@ pub enum HealthIssue {
     /// its latest snapshot is missing or damaged, and not yet replaced.
     #[error("it would not serve after a restart: {0}")]
     CannotRestart(String),
-    /// `raft-kv` only: its data has reached its quota or its memory limit, while at least half of the
+    /// With a [front](crate::front) only: its data has reached its quota or its memory limit, while at least half of the
     /// voters have room. Writes would fail everywhere if further nodes got its version or its flags.
     #[error("it has less room for data than the other nodes: {0}")]
     LessRoom(String),

@@ -3,9 +3,9 @@
 use raft_core::{ClusterId, GroupId, NodeId, RoleKind, Term};
 use serde::{Deserialize, Serialize};
 
-use crate::types::log_stats::SyncTimes;
-use crate::types::status::{CertificateStatus, SpaceStatus};
-use crate::types::trouble::HealthIssue;
+use crate::status::health::HealthIssue;
+use crate::status::log_stats::SyncTimes;
+use crate::status::{CertificateStatus, SpaceStatus};
 
 /// The status of a [`Host`](crate::Host). Counters begin at its start.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]

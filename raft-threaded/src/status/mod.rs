@@ -1,16 +1,20 @@
 //! The status of a server, as reported to operators and clients.
 
+pub(crate) mod health;
+pub(crate) mod host;
+pub(crate) mod log_stats;
+
 use std::collections::BTreeMap;
 
 #[cfg(doc)]
 use raft_core::replica::StateMachine;
-use raft_core::replica::{self, FormationWait, Receiving};
+use raft_core::replica::{self, FormationWait};
 use raft_core::{
     Configuration, DiskHealth, EntryId, HaltReason, Identity, Leadership, NodeId, RoleKind, Term,
 };
 use serde::{Serialize, Serializer};
 
-use crate::types::log_stats::SyncTimes;
+use crate::status::log_stats::SyncTimes;
 
 /// A snapshot of a server's state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -108,7 +112,7 @@ pub struct ServerStatus {
     pub client_memory_bytes: Option<u64>,
     /// The limit of that memory for all clients together.
     pub client_memory_limit_bytes: Option<u64>,
-    /// The memory that counts for the data of `raft-kv`.
+    /// The memory that counts for the data, as a [front](crate::front) reports it.
     pub data_bytes: Option<u64>,
     /// The size from which writes that add data are refused: the quota, or what the disk can hold.
     pub data_limit_bytes: Option<u64>,
@@ -129,11 +133,11 @@ pub struct ServerStatus {
     /// above its limit, and the ports of [`Server::serve_clients`](crate::Server::serve_clients) also those with a wrong
     /// password, or with messages of another protocol or version.
     pub refused_clients: Option<u64>,
-    /// Whether `raft-kv` refuses new clients now, because all places for clients are taken.
+    /// Whether the front refuses new clients now, because all places for clients are taken.
     pub refuses_clients: bool,
     /// The reason why the node halted, if it has.
     pub halted: Option<String>,
-    /// The number of keys in the state; unknown for a state machine other than that of `raft-kv`.
+    /// The number of items in the state, if a [front](crate::front) reports it: the keys of `raft-kv`.
     pub keys: Option<u64>,
     /// Space on the disk of the data folder, measured within the last seconds; unknown for a server without a
     /// data folder, and on a file system that reports no size.
@@ -331,16 +335,6 @@ pub struct ReceivingStatus {
     pub received_bytes: u64,
     /// The length of the snapshot in bytes.
     pub total_bytes: u64,
-}
-
-impl From<Receiving> for ReceivingStatus {
-    fn from(receiving: Receiving) -> Self {
-        Self {
-            snapshot_id: receiving.id.to_string(),
-            received_bytes: receiving.written,
-            total_bytes: receiving.total,
-        }
-    }
 }
 
 /// A member as seen by one node.

@@ -4,10 +4,66 @@
 //! space for it. A backup that loses its snapshot goes on with an [export](super::export).
 
 use raft_core::collections::VecMap;
-use raft_core::{EntryId, Time};
+use raft_core::replica::SnapshotJob;
+use raft_core::wal::{Chunk, Disk, SnapshotError, SnapshotStore};
+use raft_core::{EntryId, RequestId, Span, Time};
+use tracing::warn;
 
-use super::export::{KEPT, is_export};
-use crate::base::clock;
+use super::export::{ExportReader, KEPT, PART_BYTES, is_export};
+
+/// Work of a backup on the snapshots of a replica.
+#[derive(Debug)]
+pub(crate) enum BackupWork {
+    /// Read the part at an offset, and keep the snapshot until the next request.
+    Copy(RequestId, EntryId, u64),
+    /// Read the part at an offset of the export with this id.
+    Export(RequestId, EntryId, ExportReader, u64),
+    /// Remove a snapshot that was kept only for a backup.
+    Remove(EntryId),
+}
+
+impl BackupWork {
+    /// Does the work, which blocks. Returns the part that was asked for, if any.
+    pub(crate) fn run<D: Disk>(self, store: &mut SnapshotStore<D>) -> Option<CopiedPart> {
+        let (request, id, offset, part) = match self {
+            Self::Copy(request, id, offset) => {
+                (request, id, offset, store.chunk(id, offset, PART_BYTES))
+            }
+            Self::Export(request, id, reader, offset) => (request, id, offset, reader.read(offset)),
+            Self::Remove(id) => {
+                if let Err(failure) = store.remove(id) {
+                    warn!(%failure, "cannot remove old snapshots; trying again after the next snapshot");
+                }
+                return None;
+            }
+        };
+        Some(CopiedPart {
+            request,
+            id,
+            offset,
+            part,
+        })
+    }
+}
+
+/// The answer to a request for a part of a backup.
+#[derive(Debug)]
+pub(crate) struct CopiedPart {
+    pub(crate) request: RequestId,
+    pub(crate) id: EntryId,
+    offset: u64,
+    pub(crate) part: Result<Chunk, SnapshotError>,
+}
+
+impl CopiedPart {
+    /// Returns whether the backup asks for no further part.
+    pub(crate) fn is_last(&self) -> bool {
+        match &self.part {
+            Ok(part) => self.offset.saturating_add(part.bytes.len() as u64) >= part.total,
+            Err(_) => true,
+        }
+    }
+}
 
 /// The snapshots and exports that backups of one replica read.
 #[derive(Debug, Default)]
@@ -29,13 +85,27 @@ struct Copying {
 impl Copying {
     /// Returns whether a backup is still reading. Backups that are interrupted never say so, and therefore expire.
     fn is_read(&self, now: Time) -> bool {
-        self.readers > 0 && now < self.asked_at + clock::span(KEPT)
+        self.readers > 0 && now < self.asked_at + Span::from(KEPT)
     }
 }
 
 impl Copies {
+    /// Notes work before it is queued.
+    pub(crate) fn note_work(&mut self, now: Time, work: &BackupWork) {
+        if let BackupWork::Copy(_, id, offset) | BackupWork::Export(_, id, _, offset) = work {
+            self.note_request(now, *id, *offset);
+        }
+    }
+
+    /// Lets a job that removes old snapshots spare those that backups read.
+    pub(crate) fn spare_in<I>(&mut self, job: &mut SnapshotJob<I>) {
+        if let SnapshotJob::Retain(keep) = job {
+            self.exempt(keep);
+        }
+    }
+
     /// Notes a request for the part at an offset.
-    pub(super) fn note_request(&mut self, now: Time, id: EntryId, offset: u64) {
+    fn note_request(&mut self, now: Time, id: EntryId, offset: u64) {
         let copy = self.by_snapshot.get_or_default(id);
         copy.asked_at = now;
 
@@ -56,7 +126,7 @@ impl Copies {
 
     /// Adds the snapshots that backups read to `keep`, the snapshots that a replica keeps while it removes all others. The added
     /// ones count as replaced, so [`Copies::take_unused`] returns them for removal later.
-    pub(super) fn exempt(&mut self, keep: &mut Vec<EntryId>) {
+    fn exempt(&mut self, keep: &mut Vec<EntryId>) {
         for (id, copy) in &mut self.by_snapshot {
             // An export is not among the snapshots that a replica removes.
             if !is_export(*id) && !keep.contains(id) {
@@ -105,7 +175,7 @@ impl Copies {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::fixtures::entry_id;
+    use crate::fixtures::entry_id;
 
     /// Returns the copies after backups of an old snapshot have begun, and that snapshot.
     fn replaced_during(backups: usize) -> (Copies, EntryId) {
@@ -135,7 +205,7 @@ mod tests {
     #[test]
     fn a_replaced_snapshot_goes_if_its_backup_stalls_or_the_disk_needs_the_space() {
         let (mut copies, old) = replaced_during(1);
-        assert_eq!(copies.take_unused(Time(0) + clock::span(KEPT)), [old]);
+        assert_eq!(copies.take_unused(Time(0) + Span::from(KEPT)), [old]);
 
         let (mut copies, old) = replaced_during(1);
         let latest = entry_id(1, 9);

@@ -13,9 +13,9 @@ use raft_core::replica::{Export, Image, ImageError, MachineFailure};
 use raft_core::wal::{Chunk, DiskError, SnapshotError};
 use raft_core::{EntryId, Index, Term};
 
-use crate::base::channel::{Receiver, bounded};
-use crate::base::mutex::lock;
-use crate::base::threads::spawn;
+use crate::mutex::lock;
+use crate::threads::channel::{Receiver, bounded};
+use crate::threads::spawn;
 
 /// The bytes of a snapshot that are read at a time.
 pub(crate) const PART_BYTES: u64 = 1 << 20;

@@ -2,8 +2,8 @@
 
 use raft_core::{ClusterId, GroupId, Identity, Member, NodeId, StorageId};
 
-use crate::base::random::random;
-use crate::types::error::StartError;
+use crate::error::StartError;
+use crate::os::random::random;
 
 /// Returns a member with a random store id.
 pub(crate) fn new_member(node: NodeId) -> Result<Member, StartError> {

@@ -8,4 +8,3 @@ pub(crate) mod identity;
 pub(crate) mod log;
 pub(crate) mod snapshots;
 pub(crate) mod usage;
-pub(crate) mod verdict;

@@ -1,328 +1,176 @@
-//! The threads that work on snapshot files. One takes, receives and restores snapshots, the other reads chunks for
+//! The threads that run the snapshot jobs of a server. One takes, receives and restores snapshots, the other reads chunks for
 //! peers, so that neither delays the other.
 //!
 //! Invariant: each thread processes its jobs in order, so that no snapshot is removed while a job uses it.
 
-use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 
-use raft_core::replica::{Image, ImageContext, MachineFailure, SnapshotDone, SnapshotJob};
-use raft_core::wal::{Chunk, Disk, DiskError, SnapshotError, SnapshotStore};
-use raft_core::{EntryId, Index, RequestId, StorageId, Time};
+use raft_core::Time;
+use raft_core::engine::{Completion, Job};
+use raft_core::replica::{MachineFailure, SnapshotDone, StateMachine};
+use raft_core::wal::{Disk, SnapshotError, SnapshotStore};
 use tracing::{debug, error, info, warn};
 
-use crate::base::channel::{self, Receiver, Sender};
-use crate::base::clock;
-use crate::base::inbox::{Inbox, Outlet, Wakeup, inbox};
-use crate::base::log_limit::LogLimit;
-use crate::base::serving::Service;
-use crate::base::threads::spawn;
-use crate::storage::copies::Copies;
+use crate::log_limit::LogLimit;
+use crate::os::clock;
+use crate::storage::copies::{BackupWork, CopiedPart, Copies};
 use crate::storage::disk::abortable::AbortableDisk;
-use crate::storage::export::{ExportReader, PART_BYTES, is_export};
+use crate::storage::export::is_export;
+use crate::threads::channel::{self, Receiver, Sender};
+use crate::threads::inbox::{Inbox, Outlet, Wakeup, inbox};
+use crate::threads::serving::Service;
+use crate::threads::spawn;
 
 /// Capacity of the queue of events from the snapshot threads, which wait while it is full.
 const EVENTS_WAITING: usize = 64;
 
-/// Work for the snapshot threads.
+/// Work on the snapshots of a replica.
 #[derive(Debug)]
-pub(crate) enum Work<I> {
-    Job(SnapshotJob<I>),
-    /// Read the part at an offset for a backup, and keep the snapshot until the next request.
-    Copy(RequestId, EntryId, u64),
-    /// Read the part at an offset of the export with this id.
-    Export(RequestId, EntryId, ExportReader, u64),
-    /// Find out whether the file of a snapshot still exists.
-    Check(EntryId),
-    /// Remove a snapshot that was kept only for a backup.
-    Remove(EntryId),
-    /// Store that the state of this store was found to be wrong, or that it no longer is.
-    Verdict(StorageId, Option<Index>),
-    /// Store the record of the formation.
-    Formation(Vec<u8>),
-}
-
-impl<I> Work<I> {
-    /// Notes a request for a part of a backup, or exempts the snapshots of backups from a removal.
-    pub(crate) fn follow_copies(&mut self, now: Time, copies: &mut Copies) {
-        if let Self::Copy(_, id, offset) | Self::Export(_, id, _, offset) = self {
-            copies.note_request(now, *id, *offset);
-        } else if let Self::Job(SnapshotJob::Retain(keep)) = self {
-            copies.exempt(keep);
-        }
-    }
+pub(crate) enum Work<J> {
+    Job(J),
+    Backup(BackupWork),
 }
 
 /// The result of [`Work`].
 #[derive(Debug)]
-pub(crate) enum SnapshotEvent<I> {
-    Done(SnapshotDone<I>),
+pub(crate) enum SnapshotEvent<D> {
+    Done(D),
     Copied(CopiedPart),
-    Checked(EntryId, Result<(), SnapshotError>),
-    Panicked(ImageUse, Box<MachineFailure>),
-    /// The verdict about the state could not be stored.
-    VerdictFailed(DiskError),
-    FormationStored(Result<(), DiskError>),
-    /// The work has no result for the replica.
-    Nothing,
+    /// A panic outside of the program's images.
+    Panicked(Box<MachineFailure>),
 }
 
-/// The answer to a request for a part of a backup.
-#[derive(Debug)]
-pub(crate) struct CopiedPart {
-    pub(crate) request: RequestId,
-    pub(crate) id: EntryId,
-    offset: u64,
-    pub(crate) part: Result<Chunk, SnapshotError>,
-}
-
-impl CopiedPart {
-    /// Returns whether the backup asks for no further part.
-    pub(crate) fn is_last(&self) -> bool {
-        match &self.part {
-            Ok(part) => self.offset.saturating_add(part.bytes.len() as u64) >= part.total,
-            Err(_) => true,
-        }
+impl<J> Work<J> {
+    /// Does the work. The store is for backups, and for `run`.
+    pub(crate) fn perform<D: Disk, R>(
+        self,
+        store: &mut SnapshotStore<D>,
+        run: impl FnOnce(J, &mut SnapshotStore<D>) -> R,
+    ) -> Option<SnapshotEvent<R>> {
+        let event = MachineFailure::catch("SnapshotJob::run", || match self {
+            Self::Job(job) => Some(SnapshotEvent::Done(run(job, store))),
+            Self::Backup(work) => work.run(store).map(SnapshotEvent::Copied),
+        });
+        event.unwrap_or_else(|panic| Some(SnapshotEvent::Panicked(panic)))
     }
 }
 
-/// A job's use of an image, which runs the program's code.
-#[derive(Debug)]
-pub(crate) enum ImageUse {
-    Take(EntryId),
-    Restore(EntryId),
-    Hash,
-    None,
-}
-
-/// The snapshot store of a server, on a disk whose operations can be aborted.
-#[derive(Debug)]
-pub(crate) struct AbortableStore<D: Disk> {
-    store: SnapshotStore<AbortableDisk<D>>,
-    ending: Arc<AtomicBool>,
-}
-
-impl<D: Disk> AbortableStore<D> {
-    /// Opens the store. Must be called only once for each start of a server.
-    pub(crate) fn open(disk: D) -> Result<Self, DiskError> {
-        let ending = Arc::default();
-        let store = SnapshotStore::open(AbortableDisk::new(disk, Arc::clone(&ending)))?;
-        Ok(Self { store, ending })
-    }
-
-    /// As [`SnapshotStore::set_image_context`].
-    pub(crate) fn set_image_context(&mut self, context: Option<ImageContext>) {
-        self.store.set_image_context(context);
-    }
-
-    /// Reads what the folder has for this store besides its log and its snapshots.
-    pub(crate) fn stored_beside(&mut self, id: StorageId) -> Result<StoredBeside, DiskError> {
-        Ok(StoredBeside {
-            verdict: self.store.stored_verdict(id)?,
-            formation: self.store.stored_formation()?,
-        })
-    }
-}
-
-/// The small files of a server beside its snapshots.
-#[derive(Debug)]
-pub(crate) struct StoredBeside {
-    /// The entry at which the state was found to be wrong.
-    pub(crate) verdict: Option<Index>,
-    /// The record of the formation.
-    pub(crate) formation: Option<Vec<u8>>,
-}
-
-/// The handle to the snapshot threads, which end when it is dropped.
-#[derive(Debug)]
-pub(crate) struct SnapshotWorkers<I> {
-    /// For taking, receiving and restoring snapshots; `None` after [`SnapshotWorkers::end`].
-    jobs: Option<Sender<Work<I>>>,
+/// The handle to the snapshot threads of a server, which end when it is dropped.
+pub(crate) struct SnapshotWorkers<S: StateMachine> {
+    /// For taking, receiving and restoring snapshots.
+    jobs: Sender<Work<Job<S>>>,
     /// For reading chunks that are sent to peers.
-    reads: Option<Sender<Work<I>>>,
-    pub(crate) events: Inbox<SnapshotEvent<I>>,
+    reads: Sender<Work<Job<S>>>,
+    pub(crate) events: Inbox<SnapshotEvent<Completion<S>>>,
     pub(crate) copies: Copies,
+    /// Closes the disk of the jobs.
     ending: Arc<AtomicBool>,
 }
 
-/// Handles for joining the snapshot threads.
-#[derive(Debug)]
-pub(crate) struct SnapshotThreads {
-    pub(crate) threads: Vec<JoinHandle<()>>,
-    /// Disconnected when all threads have ended.
-    pub(crate) ended: Receiver<Infallible>,
-}
-
-impl<I: Image> SnapshotWorkers<I> {
-    /// Starts the threads.
+impl<S: StateMachine + 'static> SnapshotWorkers<S>
+where
+    Completion<S>: Send,
+{
+    /// Starts the threads, and returns their handles.
     pub(crate) fn start<D: Disk + Clone + Send + 'static>(
-        AbortableStore { store, ending }: AbortableStore<D>,
+        disk: &AbortableDisk<D>,
         wakeup: &Arc<Wakeup>,
-    ) -> io::Result<(Self, SnapshotThreads)> {
+    ) -> io::Result<(Self, Vec<JoinHandle<()>>)> {
         let (outlet, events) = inbox(EVENTS_WAITING, wakeup);
-        let (alive, ended) = channel::bounded(0);
         let mut threads = Vec::new();
         let mut start = |name: &str| {
-            // Unbounded, but the replica limits the jobs: one snapshot at a time, and few chunks in flight.
+            // Unbounded, but the engine hands out one job for each thread, and a backup asks for one part at a time.
             let (jobs, taken) = channel::unbounded();
-            let store = store.clone();
-            let ending = Arc::clone(&ending);
-            let alive = alive.clone();
+            let disk = disk.clone();
             let outlet: Outlet<_> = outlet.clone();
             let service = Service::of(wakeup);
             threads.push(spawn(name, move || {
                 let _serving = service.serve();
-                let _alive: Sender<Infallible> = alive;
-                run(store, &taken, &outlet, &ending);
+                run(&disk, &taken, &outlet);
             })?);
-            Ok::<_, io::Error>(Some(jobs))
+            Ok::<_, io::Error>(jobs)
         };
-        let jobs = start("raft-snapshots")?;
-        let reads = start("raft-chunks")?;
         let snapshots = Self {
-            jobs,
-            reads,
+            jobs: start("raft-snapshots")?,
+            reads: start("raft-chunks")?,
             events,
             copies: Copies::default(),
-            ending,
+            ending: disk.ending(),
         };
-        Ok((snapshots, SnapshotThreads { threads, ended }))
+        Ok((snapshots, threads))
     }
 
-    /// Queues a job. Returns false if the thread has panicked. After [`SnapshotWorkers::end`] the job is dropped.
-    pub(crate) fn queue(&mut self, now: Time, mut work: Work<I>) -> bool {
-        work.follow_copies(now, &mut self.copies);
-        let is_read = matches!(
-            work,
-            Work::Job(SnapshotJob::Read(_)) | Work::Copy(..) | Work::Export(..) | Work::Check(_)
-        );
-        let jobs = if is_read { &self.reads } else { &self.jobs };
-        jobs.as_ref().is_none_or(|jobs| jobs.send(work).is_ok())
+    /// Queues work. Returns false if the thread has panicked.
+    pub(crate) fn queue(&mut self, now: Time, mut work: Work<Job<S>>) -> bool {
+        let only_reads = match &mut work {
+            Work::Job(job) => {
+                self.copies.spare_in(job.work_mut());
+                job.work().only_reads()
+            }
+            Work::Backup(work) => {
+                self.copies.note_work(now, work);
+                !matches!(work, BackupWork::Remove(_))
+            }
+        };
+        let jobs = if only_reads { &self.reads } else { &self.jobs };
+        jobs.send(work).is_ok()
     }
-}
 
-impl<I> SnapshotWorkers<I> {
-    /// Makes the threads end and aborts their current work.
-    pub(crate) fn end(&mut self) {
+    /// Lets the present and all later jobs fail at once.
+    pub(crate) fn abort(&self) {
         self.ending.store(true, Ordering::SeqCst);
-        self.jobs = None;
-        self.reads = None;
     }
 }
 
-impl<I> Drop for SnapshotWorkers<I> {
+impl<S: StateMachine> Drop for SnapshotWorkers<S> {
     fn drop(&mut self) {
-        self.end();
+        self.ending.store(true, Ordering::SeqCst);
     }
 }
 
-/// Processes jobs until all senders are gone or the server stops.
-fn run<I: Image, D: Disk>(
-    mut store: SnapshotStore<D>,
-    jobs: &Receiver<Work<I>>,
-    events: &Outlet<SnapshotEvent<I>>,
-    ending: &Arc<AtomicBool>,
+/// Processes work until the server has stopped.
+fn run<S: StateMachine + 'static, D: Disk + Clone>(
+    disk: &AbortableDisk<D>,
+    jobs: &Receiver<Work<Job<S>>>,
+    events: &Outlet<SnapshotEvent<Completion<S>>>,
 ) {
+    let mut store = SnapshotStore::beside(disk.clone());
     let mut told = LogLimit::default();
-    for job in jobs.iter() {
-        if ending.load(Ordering::SeqCst) {
+    for work in jobs.iter() {
+        // A job returns even then, because a wipe waits for it.
+        if disk.is_closed() && matches!(work, Work::Backup(_)) {
+            continue;
+        }
+        let Some(event) = work.perform(&mut store, |job, _| job.run()) else {
+            continue;
+        };
+        // The errors of an aborted job are no failure to report.
+        if !disk.is_closed() {
+            tell_event(&mut told, &event);
+        }
+        if !events.send(event) {
             break;
         }
-        let event = perform(&mut store, job, ending);
-        if let Some(SnapshotEvent::Done(done)) = &event {
-            tell(&mut told, done);
-        } else if let Some(SnapshotEvent::Copied(CopiedPart {
+    }
+}
+
+fn tell_event<S: StateMachine>(told: &mut LogLimit, event: &SnapshotEvent<Completion<S>>) {
+    match event {
+        SnapshotEvent::Done(completion) => {
+            if let Some(done) = completion.of_snapshots() {
+                tell(told, done);
+            }
+        }
+        SnapshotEvent::Copied(CopiedPart {
             id,
             part: Err(failure),
             ..
-        })) = &event
-            && !is_export(*id)
-        {
-            tell_unreadable(&mut told, failure);
-        } else if let Some(SnapshotEvent::VerdictFailed(error)) = &event
-            && told.allows(None, format!("verdict: {error}"), clock::now())
-        {
-            warn!(%error, "cannot store whether the state is wrong; trying again every second");
-        }
-        // The replica thread may be waiting for this thread to end instead of receiving events.
-        if event.is_none_or(|event| !events.send_until(event, || ending.load(Ordering::SeqCst))) {
-            break;
-        }
+        }) if !is_export(*id) => tell_unreadable(told, failure),
+        SnapshotEvent::Copied(_) | SnapshotEvent::Panicked(_) => {}
     }
-}
-
-/// Does one job, and catches a panic of the program's code. Returns `None` if the replica stops in the meantime.
-pub(crate) fn perform<I: Image, D: Disk>(
-    store: &mut SnapshotStore<D>,
-    job: Work<I>,
-    ending: &AtomicBool,
-) -> Option<SnapshotEvent<I>> {
-    let (used, method) = match &job {
-        Work::Job(SnapshotJob::Take(meta, _)) => (ImageUse::Take(meta.id), "Image::write"),
-        Work::Job(SnapshotJob::Restore(id)) => (ImageUse::Restore(*id), "Image::read"),
-        Work::Job(SnapshotJob::Hash(_)) => (ImageUse::Hash, "Image::drop"),
-        Work::Job(_)
-        | Work::Copy(..)
-        | Work::Export(..)
-        | Work::Check(_)
-        | Work::Remove(_)
-        | Work::Formation(_)
-        | Work::Verdict(..) => (ImageUse::None, ""),
-    };
-    let event = MachineFailure::catch(method, || carry_out(store, job, ending));
-    if let (Err(_), ImageUse::Take(id)) = (&event, &used) {
-        store.abandon(*id);
-    }
-    event.unwrap_or_else(|panic| Some(SnapshotEvent::Panicked(used, panic)))
-}
-
-fn carry_out<I: Image, D: Disk>(
-    store: &mut SnapshotStore<D>,
-    work: Work<I>,
-    ending: &AtomicBool,
-) -> Option<SnapshotEvent<I>> {
-    let has_ended = || ending.load(Ordering::SeqCst);
-    let done = match work {
-        Work::Copy(request, id, offset) => {
-            let part = store.chunk(id, offset, PART_BYTES);
-            return Some(SnapshotEvent::Copied(CopiedPart {
-                request,
-                id,
-                offset,
-                part,
-            }));
-        }
-        Work::Export(request, id, reader, offset) => {
-            let part = reader.read(offset);
-            return Some(SnapshotEvent::Copied(CopiedPart {
-                request,
-                id,
-                offset,
-                part,
-            }));
-        }
-        Work::Check(id) => return Some(SnapshotEvent::Checked(id, store.length(id).map(drop))),
-        Work::Remove(id) => SnapshotDone::Retained(store.remove(id)),
-        Work::Formation(record) => {
-            return Some(SnapshotEvent::FormationStored(
-                store.store_formation(&record),
-            ));
-        }
-        Work::Verdict(id, verdict) => {
-            return Some(match store.store_verdict(id, verdict) {
-                Ok(()) => SnapshotEvent::Nothing,
-                Err(error) => SnapshotEvent::VerdictFailed(error),
-            });
-        }
-        Work::Job(SnapshotJob::Hash(state)) => SnapshotDone::Hashed(state.hash_unless(&has_ended)),
-        Work::Job(job) => job.run(store),
-    };
-    // The disk refuses all operations once the replica stops, which is no failure to report.
-    let is_aborted = matches!(done, SnapshotDone::Restored(_, Err(_))) && has_ended();
-    (!is_aborted).then_some(SnapshotEvent::Done(done))
 }
 
 /// Logs the result of a job.
@@ -409,14 +257,8 @@ fn tell_unreceived(told: &mut LogLimit, failure: &SnapshotError) {
 #[cfg(test)]
 mod tests {
     use raft_core::Span;
-    use raft_core::replica::Serde;
-
-    use std::thread;
 
     use super::*;
-    use crate::base::fixtures::entry_id;
-    use crate::base::inbox::silent;
-    use crate::storage::disk::memory::MemoryDisk;
 
     /// Regression: while a disk was full, the log got the same line every five seconds.
     #[test]
@@ -428,27 +270,5 @@ mod tests {
         assert!(!is_news(&mut told, "take", &full("b"), later));
         let other = SnapshotError::Missing { name: "b".into() };
         assert!(is_news(&mut told, "take", &other, later));
-    }
-
-    /// Regression: a server without sockets wipes its log on the thread that should receive these events.
-    #[test]
-    fn the_thread_ends_although_its_events_are_not_received() {
-        let store = SnapshotStore::open(MemoryDisk::new()).unwrap();
-        let (jobs, taken) = channel::unbounded::<Work<Serde<()>>>();
-        let (outlet, inbox) = silent(1);
-        let ending = Arc::new(AtomicBool::new(false));
-        for index in 1..=3 {
-            let job = SnapshotJob::BeginReceive(entry_id(1, index), 10);
-            jobs.send(Work::Job(job)).unwrap();
-        }
-        thread::scope(|scope| {
-            let working = scope.spawn(|| run(store, &taken, &outlet, &ending));
-            while taken.len() > 1 {
-                thread::yield_now();
-            }
-            ending.store(true, Ordering::SeqCst);
-            working.join().unwrap();
-        });
-        assert!(inbox.take().is_some());
     }
 }

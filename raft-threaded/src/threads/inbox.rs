@@ -1,18 +1,14 @@
-//! Bounded channels to the replica thread, which wake it only if it may be asleep.
+//! Bounded channels to the driving thread, which wake it only if it may be asleep.
 //!
 //! Invariant: each item that was sent is either received, or dropped together with the inbox, even if senders remain.
 //! So a client that waits for its request to be dropped does not wait forever.
 
 use std::io;
-use std::time::Duration;
 
 use super::sync::{
-    Arc, AtomicU8, AtomicUsize, Backoff, Ordering, Receiver, Registry, SendTimeoutError, Sender,
-    Token, TrySendError, Waker, bounded,
+    Arc, AtomicU8, AtomicUsize, Backoff, Ordering, Receiver, Registry, Sender, Token, TrySendError,
+    Waker, bounded,
 };
-
-/// Interval at which a sender that waits for capacity checks whether it should give up.
-const LOOK: Duration = Duration::from_millis(10);
 
 /// The sending side. Clones share the channel.
 #[derive(Debug)]
@@ -77,7 +73,7 @@ impl Drop for Sending<'_> {
     }
 }
 
-/// Wakes the replica thread. A wake-up is the most expensive part of sending, so one serves any number of items, and
+/// Wakes the driving thread. A wake-up is the most expensive part of sending, so one serves any number of items, and
 /// none is needed while the thread is awake.
 #[derive(Debug)]
 pub(crate) struct Wakeup {
@@ -165,26 +161,6 @@ impl<T> Outlet<T> {
             return false;
         };
         let sent = self.sender.send(thing).is_ok();
-        drop(sending);
-        self.notify();
-        sent
-    }
-
-    /// Sends an item; blocks while the channel is full, until `ended` returns true. Returns false if the item was not
-    /// sent.
-    pub(crate) fn send_until(&self, mut thing: T, ended: impl Fn() -> bool) -> bool {
-        let Some(sending) = self.gate.enter() else {
-            return false;
-        };
-        let sent = loop {
-            match self.sender.send_timeout(thing, LOOK) {
-                Ok(()) => break true,
-                Err(SendTimeoutError::Timeout(back)) if !ended() => thing = back,
-                Err(SendTimeoutError::Timeout(_) | SendTimeoutError::Disconnected(_)) => {
-                    break false;
-                }
-            }
-        };
         drop(sending);
         self.notify();
         sent

@@ -1,10 +1,9 @@
 //! Tests of sending while the inbox is dropped.
 
-use std::sync::atomic::AtomicBool;
 use std::thread;
 
 use super::inbox::silent;
-use super::sync::{Arc, Ordering, TrySendError};
+use super::sync::{Arc, TrySendError};
 
 #[test]
 fn a_dropped_inbox_drops_its_items_and_refuses_new_ones() {
@@ -17,19 +16,6 @@ fn a_dropped_inbox_drops_its_items_and_refuses_new_ones() {
     let refused = outlet.put(Arc::clone(&thing));
     assert!(matches!(refused, Err(TrySendError::Disconnected(_))));
     assert!(!outlet.send(Arc::clone(&thing)));
-}
-
-#[test]
-fn a_sender_that_waits_for_capacity_can_be_stopped() {
-    let (outlet, inbox) = silent(1);
-    assert!(outlet.send_until(1, || false), "the channel has capacity");
-    let ended = AtomicBool::new(false);
-    thread::scope(|scope| {
-        let waiting = scope.spawn(|| outlet.send_until(2, || ended.load(Ordering::SeqCst)));
-        ended.store(true, Ordering::SeqCst);
-        assert!(!waiting.join().unwrap());
-    });
-    assert_eq!((inbox.take(), inbox.take()), (Some(1), None));
 }
 
 /// A sender may wait for capacity when the inbox is dropped, or be about to.

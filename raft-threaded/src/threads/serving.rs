@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use tracing::error;
 
-use crate::base::inbox::{Outlet, Wakeup};
+use crate::threads::inbox::{Outlet, Wakeup};
 
 /// The cause that such a call fails with.
 pub(crate) const WOULD_DEADLOCK: &str = "a blocking call was made in a callback or in the state machine, on a thread \

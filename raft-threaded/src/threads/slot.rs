@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use raft_core::Time;
 
-use crate::base::clock::until;
-use crate::base::mutex::lock;
+use crate::mutex::lock;
+use crate::os::clock::until;
 
 /// A value, and the waker of the thread or task that waits for it. Nothing that runs under the lock leaves the state
 /// inconsistent when it panics.

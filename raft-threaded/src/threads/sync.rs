@@ -4,6 +4,6 @@
 pub(super) use std::sync::Arc;
 pub(super) use std::sync::atomic::{AtomicU8, AtomicUsize, Ordering};
 
-pub(super) use crossbeam_channel::{Receiver, SendTimeoutError, Sender, TrySendError, bounded};
+pub(super) use crossbeam_channel::{Receiver, Sender, TrySendError, bounded};
 pub(super) use crossbeam_utils::Backoff;
 pub(super) use mio::{Registry, Token, Waker};

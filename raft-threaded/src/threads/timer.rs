@@ -13,10 +13,10 @@ use raft_core::Time;
 use raft_core::replica::MachineFailure;
 use tracing::error;
 
-use crate::base::clock;
-use crate::base::mutex::lock;
-use crate::base::slot::Slot;
-use crate::base::threads::spawn;
+use crate::mutex::lock;
+use crate::os::clock;
+use crate::threads::slot::Slot;
+use crate::threads::spawn;
 
 /// The time for which the thread waits for another timer before it ends.
 const LINGER: Duration = Duration::from_secs(1);
@@ -110,7 +110,7 @@ mod tests {
     use std::task::Waker;
 
     use super::*;
-    use crate::base::slot::block_on;
+    use crate::threads::slot::block_on;
 
     #[test]
     fn a_timer_is_not_early_and_does_not_wait_for_a_later_one() {

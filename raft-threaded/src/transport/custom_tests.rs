@@ -1,10 +1,14 @@
 //! Tests of letters and reports, without threads.
 
+use std::sync::Mutex;
+
 use mio::{Poll, Token};
 use raft_core::collections::map_of;
 use raft_core::{Body, ClusterId, Entry, EntryId, GroupId, Index, NodeId, Payload};
 
 use super::*;
+use crate::mutex::lock;
+use crate::net::frame::small_frame;
 use crate::transport::fixtures::{envelope, identity, introduction, member};
 use crate::transport::handshake::{host_identity, host_member};
 
@@ -98,7 +102,9 @@ fn describe(event: &TransportEvent) -> String {
         TransportEvent::Unreachable(peer) => format!("unreachable {}", peer.node),
         TransportEvent::Down(peer) => format!("down {}", peer.node),
         TransportEvent::Refused(refusal) => format!("{refusal:?}"),
-        TransportEvent::Resolve(..) | TransportEvent::Identify(..) => format!("{event:?}"),
+        TransportEvent::Answered(..)
+        | TransportEvent::Resolve(..)
+        | TransportEvent::Identify(..) => format!("{event:?}"),
     }
 }
 
@@ -108,7 +114,7 @@ const fn host(node: u64) -> Member {
 
 fn append(bytes: usize) -> Body {
     let entry = Entry {
-        id: crate::base::fixtures::entry_id(1, 1),
+        id: crate::fixtures::entry_id(1, 1),
         payload: Payload::Command(vec![7; bytes].into()),
     };
     Body::AppendEntries {

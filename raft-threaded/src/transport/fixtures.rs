@@ -3,8 +3,8 @@
 use bytes::BytesMut;
 use raft_core::{Boot, Envelope, Identity, Member, Versions};
 
-use super::{Hello, Introduction};
-pub(super) use crate::base::fixtures::{envelope, identity, identity_with, listener, member};
+use super::handshake::{Hello, Introduction};
+pub(super) use crate::fixtures::{envelope, identity, identity_with, listener, member};
 use crate::net::frame::Encoder;
 
 pub(super) fn introduction(identity: Identity) -> Introduction {

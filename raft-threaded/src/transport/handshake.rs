@@ -1,18 +1,17 @@
 //! The first frame on a connection between nodes: their identities and format versions.
 
-use bytes::Buf;
-use raft_core::codec::{CODEC_ID, FORMAT_MINOR, FORMAT_VERSION, UPGRADE_ADVICE};
-use raft_core::{Boot, ClusterId, GroupId, Identity, Member, NodeId, StorageId, Versions};
-use serde::de::DeserializeOwned;
+use raft_core::codec::greeting::{self, GreetingError, MAGIC};
+pub(crate) use raft_core::engine::{Hello, Introduction};
+use raft_core::{ClusterId, GroupId, Identity, Member, NodeId, StorageId};
 use serde::{Deserialize, Serialize};
 
-use crate::base::advice::Advised;
+use crate::error::advice::Advised;
 
-const MAGIC: [u8; 8] = *b"raft-tcp";
 /// The start of the body of a frame with an opaque message. Like [`MAGIC`], it is too high for the length of an envelope.
 pub(super) const OPAQUE: [u8; 8] = *b"raft-opq";
-/// The lowest minor version of the format that a peer may have: that of the last release.
-const MINOR_MIN: u16 = 6;
+
+/// The error for a dialer that speaks another protocol.
+pub(super) const NOT_A_PEER: HelloError = HelloError::Greeting(GreetingError::NotAPeer);
 
 /// The group in the hello of a host with many groups. Servers and hosts therefore refuse each other.
 pub(super) const HOSTS: GroupId = GroupId(u64::MAX);
@@ -44,25 +43,11 @@ pub(super) fn peer_of(own: &Identity, member: Member) -> Member {
 
 /// The first frame from a dialer. A peer sends it again when its own address changes, or when it is stopping.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Opening {
+pub(crate) enum Opening {
     /// The dialer is a peer; its messages follow.
     Peer(Hello),
     /// The dialer asks for the identity of the node. The answer is an [`Introduction`].
     WhoAreYou,
-}
-
-/// The identities of both ends of a connection.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Hello {
-    /// The identity of the dialer.
-    pub from: Identity,
-    /// The boot of the dialer.
-    pub boot: Boot,
-    /// The member that the dialer wants to reach.
-    pub to: Member,
-    /// The address of the dialer, for nodes without an up-to-date configuration: those being attached, or offline for
-    /// long. Empty if the dialer does not know it.
-    pub address: String,
 }
 
 /// The situation of a dialer, which follows its opening.
@@ -76,53 +61,18 @@ pub(crate) struct Situation {
     pub(crate) takes_opaque: bool,
 }
 
-/// The identity of a node: the answer to [`Opening::WhoAreYou`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Introduction {
-    /// The node, its store, and its cluster, if any.
-    pub identity: Identity,
-    /// The boot of the node.
-    pub boot: Boot,
-    /// The versions of commands that its program knows. They are encoded after the other words.
-    #[serde(skip)]
-    pub versions: Versions,
-}
-
 /// Reasons why a connection is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum HelloError {
-    /// The dialer is not a node.
-    #[error("this port is for raft peers; clients connect to the client port")]
-    NotAPeer,
+pub(crate) enum HelloError {
+    /// The first words cannot be read.
+    #[error(transparent)]
+    Greeting(#[from] GreetingError),
     /// The dialer uses TLS, but this node does not.
     #[error(
         "expected a plain connection, received a TLS handshake: start all nodes with the same secret, or with {}, or none",
         Advised::Encrypt
     )]
     Encrypted,
-    /// The dialer uses another format version.
-    #[error(
-        "format {version}.{minor} with codec {codec}, expected format {FORMAT_VERSION}.{FORMAT_MINOR} with codec {CODEC_ID}"
-    )]
-    Version {
-        /// Its format version.
-        version: u16,
-        /// Its minor format version.
-        minor: u16,
-        /// The id of its codec.
-        codec: u8,
-    },
-    /// The other node runs a release that is too old.
-    #[error(
-        "format {FORMAT_VERSION}.{minor}, expected at least {FORMAT_VERSION}.{MINOR_MIN}: {UPGRADE_ADVICE}"
-    )]
-    Outdated {
-        /// Its minor format version.
-        minor: u16,
-    },
-    /// The hello cannot be decoded.
-    #[error("invalid hello: {0}")]
-    Malformed(String),
     /// The hello names no cluster.
     #[error("the hello names no cluster")]
     NoCluster,
@@ -180,12 +130,12 @@ impl Opening {
 
     /// Encodes the opening of a dialer in this situation.
     pub(crate) fn encode_with(&self, situation: Situation) -> Vec<u8> {
-        encode(&(self, situation))
+        greeting::encode(&(self, situation))
     }
 
     /// Decodes an opening and the situation of the dialer.
     pub(crate) fn decode(bytes: &[u8]) -> Result<(Self, Situation), HelloError> {
-        decode(bytes)
+        Ok(greeting::decode(bytes)?)
     }
 
     /// Returns whether a frame's body is an opening. Messages never start with the magic number: as a length it would
@@ -195,106 +145,38 @@ impl Opening {
     }
 }
 
-impl Introduction {
-    /// Encodes the introduction.
-    pub(crate) fn encode(&self) -> Vec<u8> {
-        encode(&(self, self.versions))
+/// Checks whether the dialer may send messages to this node. A node that waits to be attached accepts any
+/// cluster, and its consensus layer decides which messages to trust.
+pub(crate) fn check_hello(hello: &Hello, own: Identity) -> Result<(), HelloError> {
+    let from = hello.from;
+    if from.cluster == ClusterId::NONE {
+        return Err(HelloError::NoCluster);
     }
-
-    /// Decodes an introduction.
-    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, HelloError> {
-        let (introduction, versions) = decode(bytes)?;
-        Ok(Self {
-            versions,
-            ..introduction
-        })
-    }
-}
-
-pub(super) fn encode(words: &impl Serialize) -> Vec<u8> {
-    let mut out = MAGIC.to_vec();
-    out.extend_from_slice(&FORMAT_VERSION.to_le_bytes());
-    out.extend_from_slice(&FORMAT_MINOR.to_le_bytes());
-    out.push(CODEC_ID);
-    let body = bincode::serde::encode_to_vec(words, bincode::config::standard());
-    out.extend(body.unwrap_or_default());
-    out
-}
-
-/// Checks the header. Returns the minor version of the sender and the remaining bytes.
-fn open(bytes: &[u8]) -> Result<(u16, &[u8]), HelloError> {
-    let Some(mut rest) = bytes.strip_prefix(&MAGIC) else {
-        return Err(HelloError::NotAPeer);
-    };
-    if rest.len() < 5 {
-        return Err(HelloError::Malformed("truncated".to_string()));
-    }
-    let version = rest.get_u16_le();
-    let minor = rest.get_u16_le();
-    let codec = rest.get_u8();
-    if version != FORMAT_VERSION || codec != CODEC_ID {
-        return Err(HelloError::Version {
-            version,
-            minor,
-            codec,
+    let foreign = from.cluster != own.cluster && own.cluster != ClusterId::NONE;
+    if foreign || from.group != own.group {
+        return Err(HelloError::Cluster {
+            expected: (own.group, own.cluster),
+            found: (from.group, from.cluster),
         });
     }
-    if minor < MINOR_MIN {
-        return Err(HelloError::Outdated { minor });
+    if hello.to != own.member {
+        return Err(HelloError::Misaddressed {
+            wanted: hello.to,
+            found: own.member,
+        });
     }
-    Ok((minor, rest))
-}
-
-pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, HelloError> {
-    let (minor, rest) = open(bytes)?;
-    let config = bincode::config::standard().with_limit::<4096>();
-    match bincode::serde::decode_from_slice(rest, config) {
-        // A later minor version may append fields that this version ignores.
-        Ok((words, used)) if used == rest.len() || minor > FORMAT_MINOR => Ok(words),
-        Ok((_, used)) => Err(HelloError::Malformed(format!(
-            "{} unexpected bytes at the end",
-            rest.len() - used
-        ))),
-        Err(error) => Err(HelloError::Malformed(error.to_string())),
-    }
-}
-
-/// Returns whether the sender uses a later minor version, whose messages may be unknown here.
-pub(super) fn is_of_later_version(bytes: &[u8]) -> bool {
-    open(bytes).is_ok_and(|(minor, _)| minor > FORMAT_MINOR)
-}
-
-impl Hello {
-    /// Checks whether the dialer may send messages to this node. A node that waits to be attached accepts any
-    /// cluster, and its consensus layer decides which messages to trust.
-    pub(crate) fn check(&self, own: Identity) -> Result<(), HelloError> {
-        if self.from.cluster == ClusterId::NONE {
-            return Err(HelloError::NoCluster);
-        }
-        let foreign = self.from.cluster != own.cluster && own.cluster != ClusterId::NONE;
-        if foreign || self.from.group != own.group {
-            return Err(HelloError::Cluster {
-                expected: (own.group, own.cluster),
-                found: (self.from.group, self.from.cluster),
-            });
-        }
-        if self.to != own.member {
-            return Err(HelloError::Misaddressed {
-                wanted: self.to,
-                found: own.member,
-            });
-        }
-        Ok(())
-    }
+    Ok(())
 }
 
 #[cfg(test)]
 mod tests {
     use quickcheck::{Arbitrary, Gen};
-    use raft_core::{NodeId, StorageId};
+    use raft_core::codec::greeting::is_of_later_version;
+    use raft_core::codec::{FORMAT_MINOR, FORMAT_VERSION, UPGRADE_ADVICE};
+    use raft_core::{Boot, Versions};
 
     use super::*;
-    use crate::base::fixtures::assert_matches;
+    use crate::fixtures::assert_matches;
     use crate::transport::fixtures::{self, identity_with};
 
     const NODE: Member = identity_with(4, 0xa4, 7).member;
@@ -340,19 +222,22 @@ mod tests {
         let bytes = opening.encode_with(situation);
         assert_eq!(Opening::decode(&bytes), Ok((opening, situation)));
         let introduction = introduction(Versions::of_program(2));
-        let bytes = introduction.encode();
-        assert_eq!(Introduction::decode(&bytes), Ok(introduction));
+        let bytes = greeting::encode(&introduction);
+        assert_eq!(greeting::decode::<Introduction>(&bytes), Ok(introduction));
     }
 
     #[test]
     fn greetings_of_an_outdated_format_are_refused_with_advice() {
         let mut opening = Opening::Peer(hello(7, NODE)).encode();
-        let mut introduction = introduction(Versions::default()).encode();
+        let mut introduction = greeting::encode(&introduction(Versions::default()));
         for minor in 0..6 {
             opening[10] = minor;
             introduction[10] = minor;
             let refusal = Opening::decode(&opening).unwrap_err();
-            assert_eq!(Introduction::decode(&introduction).unwrap_err(), refusal);
+            assert_eq!(
+                HelloError::from(greeting::decode::<Introduction>(&introduction).unwrap_err()),
+                refusal
+            );
             let expected = format!("format 1.{minor}, expected at least 1.6: {UPGRADE_ADVICE}");
             assert_eq!(refusal.to_string(), expected);
         }
@@ -365,7 +250,10 @@ mod tests {
             assert!(Opening::decode(&bytes[..end]).is_err(), "of {end} bytes");
         }
         bytes.push(0);
-        assert_matches!(Opening::decode(&bytes), Err(HelloError::Malformed(_)));
+        assert_matches!(
+            Opening::decode(&bytes),
+            Err(HelloError::Greeting(GreetingError::Malformed(_)))
+        );
     }
 
     #[test]
@@ -373,7 +261,7 @@ mod tests {
         let introduction = introduction(Versions::of_program(2));
         let valid = [
             Opening::Peer(hello(7, NODE)).encode(),
-            introduction.encode(),
+            greeting::encode(&introduction),
         ];
         for seed in 0..500 {
             let choices = &mut Gen::from_size_and_seed(12, seed);
@@ -386,8 +274,12 @@ mod tests {
                     let again = opening.encode_with(situation);
                     assert_eq!(Opening::decode(&again), Ok((opening, situation)), "{seed}");
                 }
-                if let Ok(found) = Introduction::decode(&bytes) {
-                    assert_eq!(Introduction::decode(&found.encode()), Ok(found), "{seed}");
+                if let Ok(found) = greeting::decode::<Introduction>(&bytes) {
+                    assert_eq!(
+                        greeting::decode::<Introduction>(&greeting::encode(&found)),
+                        Ok(found),
+                        "{seed}"
+                    );
                 }
             }
         }
@@ -418,20 +310,26 @@ mod tests {
     fn members_accept_only_their_cluster_and_blank_nodes_any() {
         let blank = identity_with(4, 0xa4, 0);
         let member = identity_with(4, 0xa4, 7);
-        assert_eq!(hello(7, NODE).check(blank), Ok(()));
-        assert_eq!(hello(8, NODE).check(blank), Ok(()));
-        assert_eq!(hello(7, NODE).check(member), Ok(()));
-        let foreign = hello(8, NODE).check(member);
+        assert_eq!(check_hello(&hello(7, NODE), blank), Ok(()));
+        assert_eq!(check_hello(&hello(8, NODE), blank), Ok(()));
+        assert_eq!(check_hello(&hello(7, NODE), member), Ok(()));
+        let foreign = check_hello(&hello(8, NODE), member);
         assert_matches!(foreign, Err(HelloError::Cluster { .. }));
-        assert_eq!(hello(0, NODE).check(member), Err(HelloError::NoCluster));
-        assert_eq!(hello(0, NODE).check(blank), Err(HelloError::NoCluster));
+        assert_eq!(
+            check_hello(&hello(0, NODE), member),
+            Err(HelloError::NoCluster)
+        );
+        assert_eq!(
+            check_hello(&hello(0, NODE), blank),
+            Err(HelloError::NoCluster)
+        );
     }
 
     /// A node that was created again is another member than its earlier store (P6).
     #[test]
     fn a_dialer_that_expects_another_store_is_refused() {
         let earlier = identity_with(4, 0xa3, 7).member;
-        let checked = hello(7, earlier).check(identity_with(4, 0xa4, 7));
+        let checked = check_hello(&hello(7, earlier), identity_with(4, 0xa4, 7));
         assert_matches!(checked, Err(HelloError::Misaddressed { .. }));
     }
 }

@@ -8,15 +8,16 @@ use std::io::{self, ErrorKind};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use bytes::Bytes;
 use mio::Registry;
 use raft_core::collections::VecMap;
 use raft_core::{Configuration, Envelope, Identity, Member, NodeId, Time};
 
 use super::handshake::Introduction;
 use super::tcp::who_is::AskError;
-use super::{Inquiry, PeerTransport, TransportEvent};
-use crate::base::inbox::Wakeup;
-use crate::base::mutex::lock;
+use super::{Inquiry, PeerTransport, Reported, TransportEvent};
+use crate::mutex::lock;
+use crate::threads::inbox::Wakeup;
 
 /// Capacity of a node's mailbox, in messages. Most messages share the entries of the sender's log, so their number
 /// determines the memory use. Forwarded commands and snapshot chunks have their own bytes, but the node's options
@@ -40,7 +41,7 @@ struct Mailboxes {
 struct Mailbox {
     owner: Introduction,
     /// The report of its formation.
-    report: Option<Vec<u8>>,
+    report: Option<Bytes>,
     waiting: VecDeque<Box<Envelope>>,
     /// Nodes that stopped since the owner last checked.
     left: Vec<Member>,
@@ -131,8 +132,10 @@ impl Inquiry for Exchange {
         Ok(self.mailboxes().answering(address)?.owner)
     }
 
-    fn report_of(&self, address: &str, _timeout: Duration) -> Result<Option<Vec<u8>>, AskError> {
-        Ok(self.mailboxes().answering(address)?.report.clone())
+    fn report_of(&self, address: &str, _timeout: Duration) -> Result<Reported, AskError> {
+        let mailboxes = self.mailboxes();
+        let mailbox = mailboxes.answering(address)?;
+        Ok((mailbox.owner, mailbox.report.clone()))
     }
 }
 
@@ -191,7 +194,7 @@ impl PeerTransport for Port {
         }
     }
 
-    fn set_report(&mut self, report: Vec<u8>) {
+    fn set_report(&mut self, report: Bytes) {
         let mut mailboxes = self.exchange.mailboxes();
         if let Some(mailbox) = mailboxes.mailboxes.get_mut(&self.own.identity.member) {
             mailbox.report = Some(report);
@@ -240,8 +243,8 @@ impl PeerTransport for Port {
         events.extend(left.into_iter().map(TransportEvent::Down));
     }
 
-    fn inquiry(&self) -> Box<dyn Inquiry> {
-        Box::new(self.exchange.clone())
+    fn inquiry(&self) -> Option<Box<dyn Inquiry>> {
+        Some(Box::new(self.exchange.clone()))
     }
 }
 
@@ -251,7 +254,7 @@ mod tests {
     use raft_core::Body;
 
     use super::*;
-    use crate::base::fixtures::assert_matches;
+    use crate::fixtures::assert_matches;
     use crate::transport::fixtures::{envelope, identity, identity_with, introduction};
 
     /// Creates a network of nodes with the given ids, which are also their store ids.
@@ -290,6 +293,7 @@ mod tests {
             | TransportEvent::Down(_)
             | TransportEvent::Refused(_)
             | TransportEvent::Opaque(..)
+            | TransportEvent::Answered(..)
             | TransportEvent::Resolve(..)
             | TransportEvent::Identify(..) => panic!("{event:?}"),
         });

@@ -8,14 +8,13 @@
 //! Servers and their fronts can exchange *opaque* messages on the same connections, if the receiver's [`Hello`] has announced that.
 //!
 //! [`in_process`] passes messages between servers of one process without sockets. [`custom`] sends them over a
-//! transport that the program provides. [`identify`] checks which node answers at an address.
+//! transport that the program provides.
 
 mod batches;
 pub(crate) mod custom;
 #[cfg(test)]
 mod fixtures;
 pub(crate) mod handshake;
-pub(crate) mod identify;
 pub(crate) mod in_process;
 pub(crate) mod tcp;
 
@@ -24,31 +23,25 @@ use std::time::Duration;
 use bytes::Bytes;
 use mio::event::Event;
 use mio::{Registry, Token};
-use raft_core::{Configuration, Envelope, Identity, Member, NodeId, Refusal, Time};
+use raft_core::engine::{Endpoint, PeerOutput};
+use raft_core::{Configuration, Envelope, Identity, Member, NodeId, Options, Refusal, Time};
 
 pub use self::custom::{Mailbox, Transport};
-pub use self::handshake::{Hello, HelloError, Introduction, Opening};
+pub(crate) use self::handshake::Introduction;
 use self::tcp::who_is::AskError;
+use crate::address::{InvalidAddress, check_not_for_listening};
 use crate::net::dns::Found;
-pub use crate::net::frame::FrameError;
-use crate::types::address::{InvalidAddress, check_not_for_listening};
 
 /// The room in a message for all but its commands.
 pub(crate) const MESSAGE_OVERHEAD_BYTES: u64 = 8 << 20;
 
-/// The length limit of a received message, which fits the highest legal `command_bytes_max`.
-///
-/// It follows no option of this node: a log keeps the entries that an earlier value has admitted,
-/// and a peer may have another value. Buffers grow only as the bytes arrive.
-const RECEIVED_BYTES_MAX: u64 = (256 << 20) + MESSAGE_OVERHEAD_BYTES;
-
-/// The length limit of the report of a formation. The largest cluster needs half of it.
-const REPORT_BYTES_MAX: u64 = 32 << 10;
+/// The length limit of a received message. Buffers grow only as the bytes arrive.
+const RECEIVED_BYTES_MAX: u64 = Endpoint::MESSAGE_BYTES_MAX;
 
 /// The byte limit of a queue, as a multiple of the largest message.
 const LARGEST_WAITING: u64 = 4;
 
-/// Events for the replica thread.
+/// Events for the driving thread.
 #[derive(Debug)]
 pub(crate) enum TransportEvent {
     /// A message arrived.
@@ -61,6 +54,8 @@ pub(crate) enum TransportEvent {
     Down(Member),
     /// A peer was rejected because of this error in its first message, or in a later one.
     Refused(Refusal),
+    /// A node has answered the question with this id.
+    Answered(u64, Box<Reported>),
     /// A host name has to be resolved, on a thread that may block.
     Resolve(Member, String),
     /// The node at this address has to be asked whether it is the member, on a thread that may block.
@@ -86,7 +81,7 @@ pub(crate) enum Contact {
     TwoProcesses(String),
 }
 
-/// Exchanges messages with peers, on the replica thread and without blocking it.
+/// Exchanges messages with peers, on the driving thread and without blocking it.
 pub(crate) trait PeerTransport: Send {
     /// Connects to the members of a configuration. Peers that are not members may still connect to this node.
     fn set_members(&mut self, configuration: &Configuration, now: Time);
@@ -95,7 +90,7 @@ pub(crate) trait PeerTransport: Send {
     fn set_identity(&mut self, identity: Identity, now: Time, registry: &Registry);
 
     /// Sets the report of this node's formation, which follows its identity in answers.
-    fn set_report(&mut self, report: Vec<u8>);
+    fn set_report(&mut self, report: Bytes);
 
     /// Returns the identity of this node.
     fn identity(&self) -> Identity;
@@ -190,14 +185,28 @@ pub(crate) trait PeerTransport: Send {
     }
 
     /// Returns a handle for asking other nodes for their identity, on a thread that may block.
-    fn inquiry(&self) -> Box<dyn Inquiry>;
+    /// Without one, questions are messages: see [`PeerTransport::ask`].
+    fn inquiry(&self) -> Option<Box<dyn Inquiry>> {
+        None
+    }
+
+    /// Sends a question for the identity of a node, if the transport has no inquiry.
+    fn ask(&mut self, _question: PeerOutput) {}
 }
+
+/// The introduction of a node, with the report of its formation if it has a list of peers.
+pub(crate) type Reported = (Introduction, Option<Bytes>);
 
 /// Asks for the identity of the node at an address.
 pub(crate) trait Inquiry: Send {
     /// Returns the identity of the node at an address. Blocks for about `timeout` at most.
     fn who_is(&self, address: &str, timeout: Duration) -> Result<Introduction, AskError>;
 
-    /// Returns the report of its formation in the same way, or `None` if it has no list of peers.
-    fn report_of(&self, address: &str, timeout: Duration) -> Result<Option<Vec<u8>>, AskError>;
+    /// The same, with the report of its formation.
+    fn report_of(&self, address: &str, timeout: Duration) -> Result<Reported, AskError>;
+}
+
+/// Returns the length of the largest message with new entries, by which queues are sized.
+pub(crate) fn frame_bytes_max(options: &Options) -> u64 {
+    options.append_bytes_max.max(options.command_bytes_max) + MESSAGE_OVERHEAD_BYTES
 }

@@ -1,4 +1,4 @@
-//! The histories and the saved incidents in data folders.
+//! The histories in data folders.
 
 use std::fs;
 use std::net::Ipv4Addr;
@@ -10,7 +10,8 @@ use raft_sim::incident::Incident;
 use raft_threaded::{InitialMember, Server, ServerOptions, collect_history, init};
 use tempfile::TempDir;
 
-use crate::support::{Client, Cluster, Counter, Value, add, done, eventually, free_port, set};
+use crate::replay::archive_of;
+use crate::support::{Counter, add, eventually, free_port};
 
 /// Creates the data folder of a single node.
 fn created() -> (TempDir, PathBuf) {
@@ -32,14 +33,8 @@ fn serving(data: &Path) -> Server<Counter> {
     server
 }
 
-fn read(file: Vec<u8>) -> Archive {
-    let mut archive = Archive::default();
-    archive.add("file", &file.into()).unwrap();
-    archive
-}
-
 fn collected(data: &Path) -> Archive {
-    read(collect_history(data).unwrap().concat())
+    archive_of(collect_history(data).unwrap().concat())
 }
 
 /// Returns what `Server::record` saves. It waits for the earlier notes.
@@ -47,7 +42,7 @@ fn recorded(server: &Server<Counter>) -> Archive {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("file");
     server.record(&file).unwrap();
-    read(fs::read(file).unwrap())
+    archive_of(fs::read(file).unwrap())
 }
 
 fn count(archive: &Archive, kind: Kind) -> usize {
@@ -133,43 +128,8 @@ fn a_history_that_cannot_be_written_harms_no_node_and_is_written_later() {
     add(&server.client(), 1);
     fs::remove_file(data.join("history")).unwrap();
     eventually("the note of the start", || {
-        let written = read(collect_history(&data).ok()?.concat());
+        let written = archive_of(collect_history(&data).ok()?.concat());
         (count(&written, Kind::Started) == 1).then_some(())
     });
     server.shutdown().unwrap();
-}
-
-#[test]
-fn a_killed_leader_is_saved_without_secrets_and_what_it_displaces_is_named() {
-    let mut cluster = Cluster::new(3).with_short_timeout().start();
-    let leader = cluster.wait_for_leader();
-    let other = (leader + 1) % 3;
-    let folder = cluster.nodes[other].data.join("history");
-    fs::create_dir_all(&folder).unwrap();
-    for number in 101..=132 {
-        fs::write(folder.join(format!("{number:08}-incident.rec")), "old").unwrap();
-    }
-    set(&cluster, other, "secret-key");
-    let mut client = Client::connect(cluster.nodes[other].client).unwrap();
-    let reply = client.call(&["AUTH", "secret-password"]).unwrap();
-    assert!(matches!(reply, Value::Error(_)));
-    client.call(&["INCR", "secret-key"]).unwrap();
-    cluster.nodes[leader].kill();
-    client.call(&["SET", "secret-key", "secret-value"]).unwrap();
-    eventually("the name of the removed recording", || {
-        let notes = fs::read_to_string(folder.join("00000001.log")).ok()?;
-        notes.find("removed the recording 00000101-incident.rec")
-    });
-
-    let file = cluster.folder.path().join("night.rec");
-    let from = format!("--from={}", cluster.nodes[other].to());
-    let data = format!("--data={}", cluster.nodes[leader].data.display());
-    done(&["record", &from, &data, file.to_str().unwrap()]);
-    let bytes = fs::read(file).unwrap();
-    assert!(!bytes.windows(7).any(|part| part == b"secret-"));
-    let summary = Incident::of(read(bytes)).to_string();
-    let ended = format!("node {}: its process ended without a stop", leader + 1);
-    for expected in [&ended, "00000133-incident.rec), ", "left out ("] {
-        assert!(summary.contains(expected), "{expected}: {summary}");
-    }
 }

@@ -1,32 +1,25 @@
-//! `raft-kv` and hosts under faults and upgrades, checked with the tools of `raft-sim`.
+//! Servers and hosts under faults and upgrades, checked with the tools of `raft-sim`.
 //!
 //! These tests run with `cargo test --test faults`, and not with a plain `cargo test`.
 
-#![cfg(feature = "raft-kv")]
 #![expect(
     clippy::unwrap_used,
     clippy::wildcard_enum_match_arm,
     reason = "a test may panic, and handles only the cases that it checks"
 )]
 
-mod clients;
-mod floods;
+#[expect(dead_code, reason = "the tests of raft-kv use all faults")]
+mod disks;
 mod full_disks;
 mod histories;
 mod hosts;
-mod links;
 mod logged;
-mod memory;
-mod operations;
-mod processes;
 mod processor;
+#[expect(dead_code, reason = "the tests of raft-kv use all faults")]
+mod proxies;
 mod recordings;
-mod salvaged;
-mod simulated_kv;
-mod summaries;
+mod replay;
 #[path = "../support/mod.rs"]
 mod support;
-mod torture;
 mod upgrade;
 mod watchers;
-mod wiped_disks;

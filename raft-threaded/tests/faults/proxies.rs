@@ -7,10 +7,17 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::thread;
 use std::time::Duration;
 
-use raft_core::NodeId;
-use raft_threaded::{InitialMember, Opening};
+use raft_core::Identity;
+use serde::Deserialize;
 
-use crate::support::{Cluster, HEADER_BYTES, Node, PREFIX_BYTES, first_frame};
+use crate::support::{HEADER_BYTES, PREFIX_BYTES, first_frame};
+
+/// The start of the first message on a connection between peers.
+#[derive(Deserialize)]
+enum Opening {
+    Peer { from: Identity },
+    WhoAreYou,
+}
 
 /// A fault of a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,26 +64,6 @@ impl Troubled {
 pub(crate) struct Links(Arc<Troubled>);
 
 impl Links {
-    /// Starts a cluster whose nodes are connected through these links.
-    pub(crate) fn cluster(&self, count: u64) -> Cluster {
-        let mut cluster = self.unstarted_cluster(count);
-        cluster.start_all();
-        cluster
-    }
-
-    /// Creates such a cluster without starting it.
-    pub(crate) fn unstarted_cluster(&self, count: u64) -> Cluster {
-        let folder = tempfile::tempdir().unwrap();
-        let nodes: Vec<Node> = (1..=count).map(|id| Node::new(folder.path(), id)).collect();
-        let seats = nodes.iter().map(|node| InitialMember {
-            node: NodeId(node.id),
-            data: node.data.clone(),
-            address: format!("127.0.0.1:{}", self.door(node.id, node.peer)),
-        });
-        raft_threaded::init(&seats.collect::<Vec<_>>()).unwrap();
-        Cluster { folder, nodes }.with_short_timeout()
-    }
-
     /// Starts a proxy to a node that listens on `peer`, and returns its port. Clients have the id 0.
     pub(crate) fn door(&self, node: u64, peer: u16) -> u16 {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
@@ -107,7 +94,7 @@ impl Links {
         let words = &first[HEADER_BYTES + PREFIX_BYTES..];
         let opening = bincode::serde::decode_from_slice(words, bincode::config::standard());
         let dialer = match opening {
-            Ok((Opening::Peer(hello), _)) => hello.from.member.node.0,
+            Ok((Opening::Peer { from }, _)) => from.member.node.0,
             Ok((Opening::WhoAreYou, _)) | Err(_) => 0,
         };
         if !self.0.let_pass((dialer, node)) {

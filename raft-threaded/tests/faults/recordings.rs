@@ -3,66 +3,12 @@
 use std::net::Ipv4Addr;
 use std::path::Path;
 
-use crate::support::{Cluster, done, eventually, free_port, refused, set};
-use raft_core::record::Recording;
 use raft_core::replica::{Applied, Command, Serde, StateMachine, command_of};
-use raft_core::{Action, Bytes, NodeId, Payload, Term};
-use raft_sim::incident::Incident;
+use raft_core::{Action, Bytes, NodeId, Payload};
 use raft_threaded::{InitialMember, Server, ServerOptions, init};
 
-fn read(file: &Path) -> Recording {
-    Recording::read(&std::fs::read(file).unwrap().into()).unwrap()
-}
-
-/// Replays a file. Returns the reason why it was saved, and the last term.
-fn replayed(file: &Path) -> (String, Term) {
-    let recording = read(file);
-    let mut replay = recording.replay();
-    let differs = replay.by_ref().position(|step| !step.is_same);
-    assert_eq!(differs, None, "the replay differs at this call");
-    let term = replay.node().status().term;
-    (recording.occasion().reason.clone(), term)
-}
-
-#[test]
-fn every_node_of_a_cluster_can_be_recorded_and_replayed() {
-    let cluster = Cluster::new(3).with_short_timeout().start();
-    cluster.wait_for_leader();
-    (0..50).for_each(|number| set(&cluster, number % 3, &format!("key-{number}")));
-    for node in 0..3 {
-        let file = cluster.folder.path().join(format!("{node}.rec"));
-        let (to, name) = (cluster.nodes[node].to(), file.display().to_string());
-        let said = done(&["record", "--to", &to, &name]);
-        assert!(said.contains("bytes of events"), "{said}");
-        assert!(refused(&["record", "--to", &to, &name]).contains("the file exists"));
-        let (reason, term) = replayed(&file);
-        assert_eq!(reason, "an operator asked for it");
-        assert!(term > Term(0));
-        let bytes = std::fs::read(&file).unwrap();
-        assert!(!bytes.windows(4).any(|part| part == b"key-"));
-    }
-}
-
-#[test]
-fn a_transfer_has_the_order_as_its_only_reason() {
-    let cluster = Cluster::new(3).with_short_timeout().start();
-    let leader = cluster.wait_for_leader();
-    let next = (leader + 1) % 3;
-    let (to, node) = (cluster.nodes[leader].to(), (next + 1).to_string());
-    done(&["transfer", "--to", &to, "--node", &node]);
-    set(&cluster, next, "key");
-    let recordings = (0..3).map(|node| {
-        let file = cluster.folder.path().join(format!("{node}.rec"));
-        let (to, name) = (cluster.nodes[node].to(), file.display().to_string());
-        done(&["record", "--to", &to, &name]);
-        (name, read(&file))
-    });
-    let summary = Incident::new(recordings).to_string();
-    let asked = leader + 1;
-    let expected = format!(": node {asked} received an order to transfer leadership");
-    let is_sole = |line: &str| line.contains(", term ") && line.ends_with(&expected);
-    assert!(summary.lines().any(is_sole), "{summary}");
-}
+use crate::replay::{read, replayed};
+use crate::support::{eventually, free_port};
 
 /// A state machine that panics at a command.
 #[derive(Default)]

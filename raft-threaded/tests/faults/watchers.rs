@@ -21,10 +21,10 @@ use raft_threaded::{
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
+use crate::proxies::{Link, Links};
 use crate::support::{
     Ledger, LedgerClient, Numbers, append, eventually, free_port, next_number, padded,
 };
-use crate::torture::links::{Link, Links};
 
 const NODE: &str = "RAFT_WATCH_NODE";
 /// The id of all clients in [`Links`].

@@ -4,7 +4,7 @@ use super::inbox::{Wakeup, inbox, silent};
 use super::sync::{Arc, AtomicUsize, Ordering, Token};
 use super::{Poller, in_many_orders, spawn};
 
-/// Otherwise, the replica's thread would not reply until its next deadline.
+/// Otherwise, the driving thread would not reply until its next deadline.
 #[test]
 fn a_thread_never_sleeps_while_items_wait_in_its_inbox() {
     in_many_orders(|| {

@@ -1,14 +1,14 @@
-//! The queue between other threads and the replica's thread, with real threads and a real poller.
+//! The queue between other threads and the driving thread, with real threads and a real poller.
 //!
 //! The package in `shuttle/` runs the same cases in thousands of schedules: `.ci/run schedules`.
 
 #![expect(clippy::unwrap_used, reason = "a test may panic")]
 
 mod cases;
-#[path = "../../src/base/inbox.rs"]
+#[path = "../../src/threads/inbox.rs"]
 #[expect(dead_code, reason = "the server uses all of it")]
 mod inbox;
-#[path = "../../src/base/sync.rs"]
+#[path = "../../src/threads/sync.rs"]
 mod sync;
 
 use std::thread::{self, JoinHandle};

@@ -1,7 +1,5 @@
 //! A slow state machine delays commands and queries, and nothing else: the leader keeps its term and refuses nothing.
 
-#![cfg(feature = "raft-kv")]
-
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::path::Path;

@@ -10,7 +10,8 @@ pub(super) fn check<'a>(
     names: impl IntoIterator<Item = &'a str>,
     holds: impl Fn(&str) -> bool,
 ) {
-    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../.ci/compat/breaks.txt");
+    let repository = Path::new(env!("CARGO_MANIFEST_DIR")).join(super::REPOSITORY);
+    let file = repository.join(".ci/compat/breaks.txt");
     // A published package has no list.
     let list = std::fs::read_to_string(file).unwrap_or_default();
     let listed: BTreeSet<&str> = list

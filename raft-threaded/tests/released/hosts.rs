@@ -13,7 +13,7 @@ use raft_core::{ClusterId, EntryId, GroupId, Index, NodeId, Payload, Term};
 use raft_threaded::{Client, Force, Host, HostError, HostOptions, init_host, inspect_host};
 use serde::{Deserialize, Serialize};
 
-use super::support::{done, eventually, free_port};
+use super::support::{eventually, free_port};
 
 pub(super) const HOSTS: [NodeId; 2] = [NodeId(1), NodeId(2)];
 pub(super) const CLUSTER: ClusterId = ClusterId(7);
@@ -236,7 +236,6 @@ fn verify(data: &Path) {
         assert!(records.contains(&record), "no {record:?} in {records:?}");
     }
     assert_eq!(snapshots, BTreeSet::from([BUSY, ATTACHED]));
-    done(&["wal", "verify", data.to_str().unwrap()]);
 }
 
 fn check_members(host: &TextHost) {

@@ -1,6 +1,6 @@
 //! Ports of servers and hosts admit no stranger, and a running cluster changes its secret.
 
-#![cfg(feature = "raft-kv")]
+#![cfg(feature = "tls")]
 
 use std::net::SocketAddr;
 

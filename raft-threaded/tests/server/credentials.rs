@@ -1,20 +1,14 @@
 //! Files with passwords, keys and certificates, as editors, `cat` and `openssl` leave them.
 
+#![cfg(feature = "tls")]
+
 use std::fs;
-use std::net::Ipv4Addr;
 use std::path::Path;
-use std::process::Command;
 
-use raft_core::NodeId;
-use raft_threaded::{Password, Server, ServerOptions, TlsOptions, init_joiner};
+use raft_threaded::{Password, TlsOptions};
 
-use crate::support::{Authority, Counter, eventually, lacks_programs};
-
-fn password_in(text: impl AsRef<[u8]>) -> Result<Password, String> {
-    let file = tempfile::NamedTempFile::new().unwrap();
-    fs::write(file.path(), text).unwrap();
-    Password::from_file(file.path()).map_err(|error| error.to_string())
-}
+use crate::support::sizes::sized;
+use crate::support::{Authority, lacks_programs, password_in, shell, start_with_tls};
 
 #[test]
 fn debug_output_hides_the_password() {
@@ -65,7 +59,6 @@ fn a_wrong_password_file_is_refused_without_showing_it() {
         ("a\r\nsesame\u{feff}b", "line 2 has a zero byte or"),
         ("a\ns\0e\0", "line 2 has a zero byte or"),
         ("-----BEGIN PRIVATE KEY-----\nsesame", "key or certificate"),
-        (include_str!("../../deploy/node.toml"), "a setting"),
         ("data=\"sesame\"", "a setting"),
         ("port 6379\nrequirepass sesame", "line 2 has a setting"),
     ] {
@@ -78,18 +71,6 @@ fn a_wrong_password_file_is_refused_without_showing_it() {
 fn a_password_that_was_appended_in_another_encoding_is_not_lost_silently() {
     let said = password_in(b"\xff\xfea\0\r\0\n\0sesame\r\n").unwrap_err();
     assert!(said.contains("mixed encodings"), "{said}");
-}
-
-/// Starts a node. Returns why it does not start, or why its peers would refuse it.
-fn start(tls: &TlsOptions) -> Result<(), String> {
-    let data = tempfile::tempdir().unwrap();
-    init_joiner(NodeId(1), data.path()).unwrap();
-    let mut options = ServerOptions::new(data.path(), (Ipv4Addr::LOCALHOST, 0).into());
-    options.log.segment_bytes = 64 << 10;
-    options.tls = Some(tls.clone());
-    let server = Server::start(options, Counter::default()).map_err(|error| error.to_string())?;
-    let certificate = eventually("the status", || server.status()?.certificates);
-    certificate.refusal.map_or(Ok(()), Err)
 }
 
 /// Returns the files of a node, and the certificate of another authority.
@@ -127,7 +108,7 @@ fn joined_files_are_read_in_any_form() {
         for second in [first, (first + 1) % ca.len()] {
             fs::write(&tls.ca, [&other[..], &ca[second]].concat()).unwrap();
             fs::write(&tls.key, [&key[first][..], &certificate[second]].concat()).unwrap();
-            assert_eq!(start(&tls), Ok(()), "forms {first} and {second}");
+            assert_eq!(start_with_tls(&tls), Ok(()), "forms {first} and {second}");
         }
     }
 }
@@ -149,7 +130,7 @@ fn an_incomplete_or_disabled_authority_is_neither_dropped_silently_nor_trusted()
         (other.clone() + &commented, "no authority in"),
     ] {
         fs::write(&tls.ca, &text).unwrap();
-        let said = start(&tls).unwrap_err();
+        let said = start_with_tls(&tls).unwrap_err();
         assert!(said.contains(cause), "{text}: {said}");
     }
 }
@@ -158,7 +139,7 @@ properties! {
     /// A file may be read while it is being written, or have been edited by mistake.
     fn damaged_files_are_read_or_refused(index: usize, byte: u8, cuts: bool, is_key: bool) -> bool {
         // Each input starts a server, so the short size takes a sample.
-        if !index.is_multiple_of(crate::sizes::sized(8, 1)) {
+        if !index.is_multiple_of(sized(8, 1)) {
             return true;
         }
         let folder = tempfile::tempdir().unwrap();
@@ -171,17 +152,8 @@ properties! {
             bytes.truncate(index);
         }
         fs::write(file, bytes).unwrap();
-        start(&tls).is_err_and(|said| said.contains(": expected ")) || !cuts
+        start_with_tls(&tls).is_err_and(|said| said.contains(": expected ")) || !cuts
     }
-}
-
-fn shell(folder: &Path, script: &str) -> bool {
-    let mut command = Command::new("sh");
-    command.args(["-ec", script]).current_dir(folder);
-    let certify = concat!(env!("CARGO_MANIFEST_DIR"), "/deploy/certify.sh");
-    let ran = command.env("CERTIFY", certify).output().unwrap();
-    eprintln!("{}", String::from_utf8_lossy(&ran.stderr));
-    ran.status.success()
 }
 
 /// Regression: these files got errors such as "no items found", or were skipped.
@@ -212,7 +184,7 @@ fn other_formats_are_named_and_the_suggested_command_converts_them() {
             } else {
                 &mut tls.certificate
             }) = folder.join(name);
-            start(&tls)
+            start_with_tls(&tls)
         };
         assert!(shell(folder, &format!("{make} >FILE")));
         let said = with("FILE").unwrap_err();
@@ -246,32 +218,7 @@ fn keys_that_cannot_be_used_are_refused_with_the_cause() {
         ),
     ] {
         assert!(shell(folder.path(), &format!("{make} >FILE")));
-        let said = start(&tls).unwrap_err();
+        let said = start_with_tls(&tls).unwrap_err();
         assert!(said.contains(cause), "{make}: {said}");
     }
-}
-
-/// Regression: Python 3.13 refused the authority, because it had no key usage.
-#[test]
-fn certify_creates_certificates_for_strict_clients_and_keeps_the_key_of_the_authority() {
-    if lacks_programs(&["openssl"]) {
-        return;
-    }
-    let folder = tempfile::tempdir().unwrap();
-    let (folder, node) = (folder.path(), folder.path().join("node-1"));
-    let script = "sh \"$CERTIFY\" 1 db1 10.0.0.1 ::1
-        for purpose in sslserver sslclient; do
-            openssl verify -x509_strict -purpose $purpose -CAfile ca.pem node-1/node.pem
-        done";
-    assert!(shell(folder, script));
-    crate::secrets::check_private(&node);
-    let tls = TlsOptions {
-        ca: node.join("ca.pem"),
-        certificate: node.join("node.pem"),
-        key: node.join("node.key"),
-    };
-    assert_eq!(start(&tls), Ok(()));
-    let key = fs::read(folder.join("ca.key")).unwrap();
-    assert!(!shell(folder, "rm ca.pem; sh \"$CERTIFY\" 2"));
-    assert_eq!(fs::read(folder.join("ca.key")).unwrap(), key);
 }

@@ -1,6 +1,6 @@
 //! The data folder of a host: its lock, and a file system without inodes.
 
-#![cfg(feature = "raft-kv")]
+#![cfg(feature = "tls")]
 
 use std::fs;
 

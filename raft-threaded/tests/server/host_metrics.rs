@@ -1,6 +1,6 @@
 //! `Host::serve_metrics`.
 
-#![cfg(feature = "raft-kv")]
+#![cfg(all(feature = "metrics", feature = "tls"))]
 
 use std::collections::BTreeSet;
 

@@ -2,14 +2,21 @@
 
 #![expect(clippy::unwrap_used, reason = "a test may panic")]
 
+#[cfg(any(feature = "metrics", feature = "tls"))]
+#[macro_use]
+#[path = "../seeded/mod.rs"]
+mod seeded;
+
 mod access;
 mod async_machines;
 mod async_sessions;
 mod backups;
 mod barriers;
+mod credentials;
 mod embedded;
 mod following;
 mod formation;
+mod fronts;
 mod futures;
 mod host_folders;
 mod host_metrics;
@@ -20,6 +27,8 @@ mod imports;
 mod initial_states;
 mod leadership;
 mod ledgers;
+mod locks;
+mod metrics;
 mod mistakes;
 mod mixed;
 mod network;
@@ -38,4 +47,5 @@ mod support;
 mod transports;
 mod upgrades;
 mod versions;
+mod warnings;
 mod watching;

@@ -1,6 +1,6 @@
 //! Mistakes in a `SimpleMachine` that compile.
 
-#![cfg(feature = "raft-kv")]
+#![cfg(feature = "tls")]
 
 use std::time::Duration;
 

@@ -1,6 +1,6 @@
 //! Clients in other processes: `Server::serve_clients` and `RemoteClient`.
 
-#![cfg(feature = "raft-kv")]
+#![cfg(feature = "tls")]
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};

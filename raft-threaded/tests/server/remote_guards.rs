@@ -1,7 +1,5 @@
 //! Passwords and places of a client port.
 
-#![cfg(feature = "raft-kv")]
-
 use raft_core::NodeId;
 use raft_core::replica::Filter;
 use raft_threaded::{ClientPort, Password, RemoteAdmin, RemoteError, RemoteOptions, WatchError};

@@ -1,6 +1,6 @@
 //! Remote clients while nodes are down or cut off.
 
-#![cfg(feature = "raft-kv")]
+#![cfg(feature = "tls")]
 
 use std::time::Duration;
 

@@ -1,6 +1,5 @@
 //! Clients that outlive their cluster: another one answers at its address, and has sessions at the same entries.
 
-use std::fmt::{Debug, Display};
 use std::time::Duration;
 
 use raft_core::NodeId;
@@ -11,7 +10,7 @@ use raft_threaded::{
     restore_backup,
 };
 
-use crate::support::{Counter, eventually, free_port, sum};
+use crate::support::{Counter, check_names_both, eventually, free_port, sum};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -40,17 +39,6 @@ fn client_of(port: &ClientPort) -> RemoteClient<Counter> {
     let mut options = options_of(port);
     options.follows_recovery = true;
     RemoteClient::new(options).unwrap()
-}
-
-#[track_caller]
-fn check_names_both<T: Debug>(
-    result: Result<T, impl Display>,
-    own: impl Display,
-    other: impl Display,
-) {
-    let error = result.map_err(|error| error.to_string()).unwrap_err();
-    let cause = format!("cluster {own}, found one of cluster {other}");
-    assert!(error.contains(&cause), "{error}");
 }
 
 /// While its own cluster was down, a client read and wrote an unrelated one, and stayed there.
@@ -260,68 +248,4 @@ fn a_session_is_expired_in_other_clusters() {
     client.end_session(old.id()).unwrap();
     let (sum, _) = client.propose_in(new.begin().unwrap(), Serde(10)).unwrap();
     assert_eq!(sum, 10);
-}
-
-/// The old client's write was refused, because another command had its sequence. With an equal command it was dropped.
-#[cfg(feature = "raft-kv")]
-#[test]
-fn a_kv_client_uses_a_cluster_that_was_created_again_only_by_choice_and_in_a_new_session() {
-    use raft_threaded::kv::{Access, KvClient, KvClientOptions, KvOptions, KvServer};
-    use raft_threaded::resp::{Link, Reply};
-
-    let (folder, clients) = (tempfile::tempdir().unwrap(), new_port().listen);
-    let create = |name: &str| {
-        let seat = InitialMember {
-            node: NodeId(1),
-            data: folder.path().join(name),
-            address: format!("127.0.0.1:{}", free_port()),
-        };
-        init(std::slice::from_ref(&seat)).unwrap();
-        let options = KvOptions {
-            server: ServerOptions::new(&seat.data, seat.address.parse().unwrap()),
-            clients,
-            clients_max: 16,
-            access: Access::default(),
-        };
-        let server = KvServer::start(options).unwrap();
-        eventually("a leader", || server.reader()().ok());
-        server
-    };
-    let client = |follows_recovery| {
-        KvClient::new(KvClientOptions {
-            follows_recovery,
-            ..KvClientOptions::new([clients.to_string()])
-        })
-    };
-    let cluster_of = |client: &mut KvClient| {
-        let Ok(Reply::Bulk(json)) = client.call(&["RAFT.STATUS"]) else {
-            panic!("the node has no status");
-        };
-        let status: serde_json::Value = serde_json::from_slice(&json).unwrap();
-        status["cluster_id"].as_str().unwrap().to_string()
-    };
-    let (server, mut old) = (create("old"), client(true));
-    assert_eq!(old.call(&["INCR", "n"]), Ok(Reply::Integer(1)));
-    let mut reader = client(false);
-    assert_eq!(reader.call(&["GET", "n"]), Ok(Reply::text("1")));
-    let own = cluster_of(&mut old);
-    server.stopper()();
-    server.wait().unwrap();
-
-    let (_server, mut new) = (create("new"), client(false));
-    assert_eq!(new.call(&["INCR", "n"]), Ok(Reply::Integer(1)));
-    assert_eq!(new.call(&["INCR", "n"]), Ok(Reply::Integer(2)));
-    let other = cluster_of(&mut new);
-    check_names_both(reader.call(&["GET", "n"]), &own, &other);
-    check_names_both(reader.call(&["INCR", "n"]), &own, &other);
-    assert_eq!(old.call(&["GET", "n"]), Ok(Reply::text("2")));
-    assert_eq!(old.call(&["INCR", "n"]), Ok(Reply::Integer(3)));
-
-    // `solo` replaces the cluster behind the open connection of `new`.
-    let mut operator = Link::connect(&clients.to_string(), None, PATIENCE).unwrap();
-    let reply = operator.call(&["RAFT.SOLO", "FORCE"], PATIENCE).unwrap();
-    assert!(!matches!(reply, Reply::Error(_)), "{reply:?}");
-    let rescued = cluster_of(&mut old);
-    check_names_both(new.call(&["GET", "n"]), &other, &rescued);
-    assert_eq!(old.call(&["INCR", "n"]), Ok(Reply::Integer(4)));
 }

@@ -1,6 +1,6 @@
 //! The conformance test of transports, for TCP, encrypted TCP, and the HTTP example.
 
-#![cfg(feature = "raft-kv")]
+#![cfg(feature = "tls")]
 
 #[path = "../../examples/http.rs"]
 #[expect(dead_code, unreachable_pub, reason = "it is a program of its own")]

@@ -230,7 +230,7 @@ fn a_position_beyond_the_log_is_a_gap_for_good() {
     subscribers.iter_mut().for_each(check_lost);
 }
 
-#[cfg(feature = "raft-kv")]
+#[cfg(feature = "tls")]
 #[test]
 fn a_position_beyond_the_log_of_a_group_is_a_gap() {
     let hosts = crate::host_remote::fixture::Hosts::start(1, false);
@@ -241,6 +241,47 @@ fn a_position_beyond_the_log_of_a_group_is_a_gap() {
     lost.index.0 += 100;
     check_lost(&mut local.watch(lost, Filter::ALL));
     check_lost(&mut remote.watch(lost, Filter::ALL));
+}
+
+/// Regression: each replica kept only 256 KiB, so the subscriber got a gap.
+#[cfg(feature = "tls")]
+#[test]
+fn a_subscriber_at_a_host_survives_a_large_event_of_another_key() {
+    let folder = tempfile::tempdir().unwrap();
+    let options = crate::host_remote::fixture::init_single_host(folder.path());
+    let host = raft_threaded::Host::start(options, |_| Some(Simple(Ledger::default()))).unwrap();
+    let group = raft_core::GroupId(1);
+    host.create(group, &[NodeId(1)]).unwrap();
+    let client = host.client(group).unwrap();
+    let start = eventually("a leader", || client.position().ok());
+
+    let mut quiet: Numbers = client.watch(start, Filter::key("quiet"));
+    let mut session = client.session(crate::support::PATIENCE);
+    session.propose(&padded("other", 1, 300_000)).unwrap();
+    session.propose(&append("quiet", 2)).unwrap();
+    assert_eq!(next_number(&mut quiet), 2);
+}
+
+#[test]
+fn a_subscriber_gets_old_events_after_their_copy_was_dropped() {
+    let disk = Network::init(&[NodeId(1)]).unwrap().remove(0);
+    let network = Network::new().unwrap();
+    let machine = Simple(Ledger::default());
+    let server = network
+        .start(NetworkOptions::default(), disk, machine)
+        .unwrap();
+    let client = server.client();
+    let start = eventually("a leader", || client.position().ok());
+    client.propose(append("", 1)).unwrap();
+    assert_eq!(next_number(&mut client.watch(start, Filter::ALL)), 1);
+
+    // The copy lasts for a second after its last subscriber.
+    crossbeam_channel::after(Duration::from_secs(2))
+        .recv()
+        .unwrap();
+    client.propose(append("", 2)).unwrap();
+    let mut numbers = client.watch(start, Filter::ALL);
+    assert_eq!([(); 2].map(|()| next_number(&mut numbers)), [1, 2]);
 }
 
 fn check_lost(numbers: &mut Numbers) {

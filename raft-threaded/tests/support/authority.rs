@@ -3,10 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use raft_threaded::TlsOptions;
-use raft_threaded::kv::{KvClient, KvClientOptions};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
-
-use super::Node;
 
 /// A certificate authority whose certificate is in a file.
 pub struct Authority {
@@ -40,23 +37,5 @@ impl Authority {
         std::fs::write(&options.key, key.serialize_pem()).unwrap();
         std::fs::write(&options.certificate, certificate.pem()).unwrap();
         options
-    }
-
-    /// Enables encryption on a node, with a certificate for the node `id`. Clients on the same machine accept it, too.
-    pub fn equip(&self, node: &mut Node, id: u64) {
-        let name = format!("raft-node-{id}");
-        let options = self.certify(&node.data, &[&name]);
-        node.flags = vec![
-            format!("--tls-ca={}", options.ca.display()),
-            format!("--tls-cert={}", options.certificate.display()),
-            format!("--tls-key={}", options.key.display()),
-        ];
-    }
-
-    pub fn client(&self, nodes: &[Node]) -> KvClient {
-        let mut options = KvClientOptions::new(nodes.iter().map(Node::to));
-        options.tls_ca = Some(self.file.clone());
-        options.timeout = super::PATIENCE;
-        KvClient::new(options)
     }
 }

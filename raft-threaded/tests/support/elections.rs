@@ -7,9 +7,18 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use raft_core::Span;
+use raft_core::replica::StateMachine;
 use raft_threaded::{NetworkOptions, Server, ServerOptions};
 
-use super::{SendMachine, eventually, short_segment_bytes};
+use super::eventually;
+use super::short::short_segment_bytes;
+
+/// A state machine that a server can run.
+pub trait SendMachine:
+    StateMachine<Command: Send, Query: Send, Reply: Send> + Send + 'static
+{
+}
+impl<S: StateMachine<Command: Send, Query: Send, Reply: Send> + Send + 'static> SendMachine for S {}
 
 /// Longer than the pauses of a busy machine, and within the defaults of the other timeouts.
 pub const LONG_ELECTION_TIMEOUT: Span = Span::from_millis(2_000);

@@ -15,6 +15,7 @@ use alloc::vec::Vec;
 
 use rand_core::Rng;
 
+use crate::collections::IdMap;
 use crate::event::Input;
 use crate::groups::Groups;
 use crate::groups::protocol::link::Link;
@@ -22,10 +23,9 @@ use crate::groups::protocol::packet::Content;
 use crate::groups::replicas::slot::SlotIndex;
 use crate::message::Envelope;
 use crate::node::{Candidacy, wants_to_hand_over};
+use crate::primitives::{EntryId, Member, NodeId, Span, Time};
 use crate::quorum::Tally;
 use crate::replica::StateMachine;
-use crate::types::collections::IdMap;
-use crate::types::{EntryId, Member, NodeId, Span, Time};
 
 use super::window::CampaignWindow;
 

@@ -10,8 +10,8 @@
 //!
 //! Invariant: silence shrinks the window only for a bounded time. Groups whose other members are gone must not starve the rest.
 
-use crate::types::collections::VecMap;
-use crate::types::{NodeId, Span, Time};
+use crate::collections::VecMap;
+use crate::primitives::{NodeId, Span, Time};
 
 /// The window of a host that knows nothing of its peers' speed.
 const INITIAL: u32 = 16;

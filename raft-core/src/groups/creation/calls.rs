@@ -20,13 +20,13 @@ use alloc::vec::Vec;
 
 use rand_core::Rng;
 
+use crate::collections::{IdMap, VecMap, set_of};
 use crate::groups::protocol::link::{Link, PeerVersion};
 use crate::groups::protocol::packet::{Content, NoStore, Store};
 use crate::groups::{Groups, GroupsError, ReplicaId, draw_id, generator};
 use crate::membership::change::MEMBERS_MAX;
+use crate::primitives::{ClusterId, GroupId, Identity, Member, NodeId, RequestId, Time};
 use crate::replica::StateMachine;
-use crate::types::collections::{IdMap, VecMap, set_of};
-use crate::types::{ClusterId, GroupId, Identity, Member, NodeId, RequestId, Time};
 
 use super::survey::Survey;
 

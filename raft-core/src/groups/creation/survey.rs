@@ -12,11 +12,11 @@ use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::mem::take;
 
+use crate::collections::{VecMap, sort_by_key};
 use crate::groups::GroupsError;
 use crate::groups::options::GroupsOptions;
 use crate::groups::protocol::link::Link;
-use crate::types::collections::{VecMap, sort_by_key};
-use crate::types::{ClusterId, NodeId, Span, Time};
+use crate::primitives::{ClusterId, NodeId, Span, Time};
 
 /// Link timeouts for which a survey waits for a host. That allows for a few lost questions, and for the first connection after
 /// a start.

@@ -10,12 +10,12 @@ use alloc::vec::Vec;
 
 use rand_core::Rng;
 
+use crate::collections::{IdMap, VecMap, set_of};
 use crate::groups::Groups;
 use crate::groups::protocol::link::Link;
 use crate::groups::protocol::packet::Content;
+use crate::primitives::{ClusterId, GroupId, Identity, NodeId, Time};
 use crate::replica::StateMachine;
-use crate::types::collections::{IdMap, VecMap, set_of};
-use crate::types::{ClusterId, GroupId, Identity, NodeId, Time};
 
 /// The most groups in one question, which then has less than 30 kB.
 const GROUPS_MAX: usize = 1_000;

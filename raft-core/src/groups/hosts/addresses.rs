@@ -6,13 +6,13 @@
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use crate::connectivity::Connectivity;
 use crate::groups::protocol::link::Link;
 use crate::groups::protocol::packet::Content;
 use crate::groups::{Groups, GroupsOutput};
 use crate::membership::change::ADDRESS_BYTES_MAX;
+use crate::primitives::NodeId;
 use crate::replica::StateMachine;
-use crate::types::NodeId;
-use crate::types::connectivity::Connectivity;
 
 /// Link timeouts after which a host that has not advertised an address counts as having no client
 /// port. A program opens its port right after its start.

@@ -14,8 +14,8 @@ use crate::groups::Groups;
 use crate::groups::protocol::link::{HostVersions, Link, PeerVersion};
 use crate::groups::replicas::slot::SlotIndex;
 use crate::membership::versions::Versions;
+use crate::primitives::{GroupId, Index, Time};
 use crate::replica::{Replica, StateMachine};
-use crate::types::{GroupId, Index, Time};
 
 /// The most groups of a host whose automatic agreements are in progress.
 const RUNNING_MAX: usize = 8;

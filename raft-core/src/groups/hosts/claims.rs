@@ -16,12 +16,12 @@ use rand_core::Rng;
 
 use crate::event::{Input, LinkState};
 use crate::groups::protocol::link::{Claim, Link, Pulse};
-use crate::groups::protocol::packet::{Content, HostMessage};
+use crate::groups::protocol::packet::{Content, HostMessage, Packet};
 use crate::groups::replicas::slot::{Slot, SlotIndex};
 use crate::groups::{Groups, GroupsOutput};
 use crate::node::Partner;
+use crate::primitives::{Identity, NodeId};
 use crate::replica::StateMachine;
-use crate::types::{Identity, NodeId};
 
 /// The number of links from which pulses of hosts that are not known are ignored. It bounds the memory that they can take.
 const LINKS_MAX: usize = 1_024;
@@ -89,7 +89,7 @@ impl<S: StateMachine> Groups<S> {
                 note: self.known_hosts.note_for(link, &content),
                 content,
             };
-            outputs.push(GroupsOutput::Send(message.into()));
+            outputs.push(GroupsOutput::Send(Packet::Host(message.into())));
         }
     }
 

@@ -6,9 +6,9 @@
 
 use alloc::vec::Vec;
 
+use crate::collections::VecMap;
 use crate::groups::replicas::slot::SlotIndex;
-use crate::types::NodeId;
-use crate::types::collections::VecMap;
+use crate::primitives::NodeId;
 
 const WORD_BITS: usize = u64::BITS as usize;
 

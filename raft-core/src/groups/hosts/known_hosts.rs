@@ -13,8 +13,8 @@ use crate::groups::protocol::link::Link;
 use crate::groups::protocol::packet::Content;
 use crate::groups::protocol::roster::{Roster, RosterNote};
 use crate::groups::{Groups, GroupsOutput};
+use crate::primitives::{NodeId, Time};
 use crate::replica::StateMachine;
-use crate::types::{NodeId, Time};
 
 /// The roster of a host.
 #[derive(Debug)]

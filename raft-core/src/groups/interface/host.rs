@@ -7,8 +7,8 @@ use crate::error::OptionsError;
 use crate::event::Input;
 use crate::groups::protocol::packet::Packet;
 use crate::membership::change::MEMBERS_MAX;
+use crate::primitives::{ClusterId, GroupId, Identity, NodeId, ReplicaId, RequestId, StorageId};
 use crate::replica::{Done, Output, RequestError, SnapshotDone, SnapshotJob, StateMachine, Task};
-use crate::types::{ClusterId, GroupId, Identity, NodeId, ReplicaId, RequestId, StorageId};
 
 use super::procedures::{Procedure, ProcedureError, Report};
 #[cfg(doc)]
@@ -116,11 +116,10 @@ pub enum GroupsOutput<S: StateMachine> {
     Replica(ReplicaId, Output<S>),
     /// Run this on the snapshot store of the replica, after its earlier jobs. Report [`GroupsInput::SnapshotDone`].
     Snapshot(ReplicaId, SnapshotJob<S::Image>),
-    /// Run these calls of a replica that [defers](crate::replica::Replica::defer_calls) them, on any thread. Report
+    /// Run these calls of a replica that [defers](crate::replica::ReplicaOptions::defers_calls) them, on any thread. Report
     /// [`GroupsInput::TaskDone`].
     Task(ReplicaId, Box<Task<S>>),
     /// The end of the outputs of a replica in this drain. Its status and its events may have changed.
-    /// Call [`Groups::poll_notification`], whose results include the notices for a shared log.
     Drained(ReplicaId),
     /// Durably create a store with this identity and an empty configuration, open it, and pass its replica to
     /// [`Groups::insert`]. Otherwise report [`GroupsInput::StoreRefused`] or [`GroupsInput::NoSpaceForStore`].

@@ -8,9 +8,9 @@ use core::ops::RangeInclusive;
 use serde::{Deserialize, Serialize};
 
 use crate::codec::UPGRADE_ADVICE;
+use crate::collections::set_of;
 use crate::membership::change::{ChangeRefusal, MEMBERS_MAX};
-use crate::types::collections::set_of;
-use crate::types::{ClusterId, GroupId, NodeId, Span};
+use crate::primitives::{ClusterId, GroupId, NodeId, Span};
 
 /// The number of unfinished groups that the text of a report names.
 const NAMED_MAX: usize = 3;
@@ -210,7 +210,6 @@ pub enum ProcedureError {
 impl ProcedureError {
     /// Returns whether the cause may be the links of the host that ran the procedure.
     #[doc(hidden)]
-    #[must_use]
     pub const fn may_depend_on_host(self) -> bool {
         matches!(
             self,
@@ -256,7 +255,6 @@ impl Report {
     /// Returns whether a host with better links may complete the procedure. One that was superseded
     /// must not be repeated unasked: it would take the work back from the later call.
     #[doc(hidden)]
-    #[must_use]
     pub fn may_depend_on_host(&self) -> bool {
         let mut errors = self.unfinished.iter().map(|(_, error)| *error);
         let is_superseded = errors

@@ -6,8 +6,8 @@
 
 use crate::groups::Groups;
 use crate::groups::interface::procedures::Procedure;
+use crate::primitives::{NodeId, Span, Time};
 use crate::replica::StateMachine;
-use crate::types::{NodeId, Span, Time};
 
 /// The most doublings of the pause. A host that loses its leaders again and again is given them that much less often.
 const DOUBLINGS_MAX: u32 = 5;

@@ -11,8 +11,8 @@
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
-use crate::types::collections::VecMap;
-use crate::types::{GroupId, NodeId};
+use crate::collections::VecMap;
+use crate::primitives::{GroupId, NodeId};
 
 use super::inventory::{Inventory, Leader, Stores};
 use super::transfers::Transfer;

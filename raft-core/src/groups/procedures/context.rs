@@ -9,13 +9,13 @@ use alloc::vec::Vec;
 use rand_chacha::ChaCha8Rng;
 use rand_core::Rng;
 
+use crate::collections::VecMap;
 use crate::groups::interface::procedures::ProcedureError;
 use crate::groups::options::GroupsOptions;
 use crate::groups::protocol::link::{Link, PeerVersion};
 use crate::groups::protocol::messages::Order;
 use crate::groups::protocol::packet::Content;
-use crate::types::collections::VecMap;
-use crate::types::{GroupId, NodeId, Span, Time};
+use crate::primitives::{GroupId, NodeId, Span, Time};
 
 /// Lent to the procedures while they are continued. It collects their messages, and the time at which they have to go on.
 pub(super) struct Context<'a> {

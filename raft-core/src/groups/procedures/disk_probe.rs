@@ -14,8 +14,8 @@ use crate::groups::protocol::messages::Order;
 use crate::groups::replicas::stores::Caller;
 use crate::groups::{Groups, ReplicaId};
 use crate::message::DiskHealth;
+use crate::primitives::{ClusterId, NodeId, Time};
 use crate::replica::{Replica, StateMachine};
-use crate::types::{ClusterId, NodeId, Time};
 
 use super::context::Context;
 

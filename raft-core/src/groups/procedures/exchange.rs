@@ -8,10 +8,10 @@
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
+use crate::collections::{IdMap, set_of};
 use crate::groups::interface::procedures::{ProcedureError, Report};
 use crate::groups::protocol::messages::Claim;
-use crate::types::collections::{IdMap, set_of};
-use crate::types::{GroupId, NodeId};
+use crate::primitives::{GroupId, NodeId};
 
 use super::context::Context;
 use super::inventory::{ALL_GROUPS, Collector, Inventory, Stores};

@@ -9,11 +9,11 @@ use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::ops::RangeInclusive;
 
+use crate::collections::{IdMap, VecMap};
 use crate::groups::interface::procedures::{GroupHosts, GroupInfo};
 use crate::groups::protocol::messages::{Claim, Leading, Order, Page, View};
 use crate::membership::configuration::Configuration;
-use crate::types::collections::{IdMap, VecMap};
-use crate::types::{ClusterId, GroupId, NodeId, Time};
+use crate::primitives::{ClusterId, GroupId, NodeId, Time};
 
 use super::context::Context;
 

@@ -10,10 +10,10 @@ use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 
+use crate::collections::VecMap;
 use crate::groups::interface::procedures::{ProcedureError, Report};
+use crate::primitives::{GroupId, Member, NodeId, Time};
 use crate::quorum::Tally;
-use crate::types::collections::VecMap;
-use crate::types::{GroupId, Member, NodeId, Time};
 
 use super::balance::{self, Targets};
 use super::context::Context;

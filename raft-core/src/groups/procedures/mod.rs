@@ -27,10 +27,10 @@ use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
+use crate::collections::{IdMap, set_of, sort_by_key};
 use crate::message::Body;
+use crate::primitives::{GroupId, NodeId, RequestId, Span, Time};
 use crate::replica::StateMachine;
-use crate::types::collections::{IdMap, set_of, sort_by_key};
-use crate::types::{GroupId, NodeId, RequestId, Span, Time};
 
 use self::automatic::Automatic;
 use self::context::{Context, Message};

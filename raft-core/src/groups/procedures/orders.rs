@@ -23,8 +23,8 @@ use crate::membership::change::MembershipChange;
 use crate::membership::versions::Versions;
 use crate::message::DiskHealth;
 use crate::node::{Node, Ranking};
+use crate::primitives::{EntryId, GroupId, Member, NodeId, StorageId, Term};
 use crate::replica::{RequestError, StateMachine};
-use crate::types::{EntryId, GroupId, Member, NodeId, StorageId, Term};
 
 /// The most stores in one page.
 const PAGE_STORES_MAX: usize = 256;

@@ -19,8 +19,8 @@ use crate::groups::protocol::messages::{Membership, StoreState, View};
 use crate::membership::change::{MemberChange, MembershipChange};
 use crate::membership::configuration::Configuration;
 use crate::membership::versions::Versions;
+use crate::primitives::{Member, NodeId};
 use crate::quorum::Tally;
-use crate::types::{Member, NodeId};
 
 use super::inventory::{Inventory, Leader, Stores, hosts_of};
 

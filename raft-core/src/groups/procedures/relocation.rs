@@ -16,7 +16,7 @@ use crate::groups::interface::procedures::{GroupHosts, ProcedureError};
 use crate::groups::protocol::messages::{Claim, Order, Page};
 use crate::groups::protocol::packet::NoStore;
 use crate::membership::change::ChangeRefusal;
-use crate::types::{ClusterId, EntryId, GroupId, NodeId, Span, Time};
+use crate::primitives::{ClusterId, EntryId, GroupId, NodeId, Span, Time};
 
 use super::context::Context;
 use super::inventory::{Collector, Inventory, Stores, hosts_of};

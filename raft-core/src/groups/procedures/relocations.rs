@@ -11,10 +11,10 @@ use alloc::vec::Vec;
 
 use rand_core::Rng;
 
+use crate::collections::{IdMap, VecMap};
 use crate::groups::interface::procedures::{ProcedureError, Report};
 use crate::groups::protocol::messages::Claim;
-use crate::types::collections::{IdMap, VecMap};
-use crate::types::{GroupId, NodeId, Span, Time};
+use crate::primitives::{GroupId, NodeId, Span, Time};
 
 use super::context::Context;
 use super::placement::Goal;

@@ -7,8 +7,8 @@
 
 use alloc::collections::BTreeSet;
 
-use crate::types::NodeId;
-use crate::types::collections::{VecMap, sort_by_key};
+use crate::collections::{VecMap, sort_by_key};
+use crate::primitives::NodeId;
 
 use super::inventory::{Inventory, Stores};
 

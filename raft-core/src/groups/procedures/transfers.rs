@@ -5,9 +5,9 @@
 
 use alloc::vec::Vec;
 
+use crate::collections::IdMap;
 use crate::groups::protocol::messages::Order;
-use crate::types::collections::IdMap;
-use crate::types::{GroupId, NodeId, Time};
+use crate::primitives::{GroupId, NodeId, Time};
 
 use super::context::Context;
 use super::inventory::Leader;

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::groups::options::REPLICAS_MAX;
 use crate::membership::versions::Versions;
-use crate::types::{Boot, GroupId, Span, StorageId, Term, Time};
+use crate::primitives::{Boot, GroupId, Span, StorageId, Term, Time};
 
 /// The most changes in one pulse, which then has less than 60 kB.
 const CHANGES_MAX: usize = 900;

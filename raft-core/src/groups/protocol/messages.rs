@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::membership::change::{ChangeRefusal, MembershipChange};
 use crate::membership::configuration::Configuration;
 use crate::membership::versions::Versions;
-use crate::types::{ClusterId, EntryId, GroupId, Member, NodeId, Span, StorageId, Term};
+use crate::primitives::{ClusterId, EntryId, GroupId, Member, NodeId, Span, StorageId, Term};
 
 /// A message from the host that runs a procedure. A `call` is a random number that the answer repeats.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::codec::{self, DecodeError};
 use crate::membership::versions::Versions;
 use crate::message::Envelope;
-use crate::types::{ClusterId, GroupId, Member, NodeId, StorageId};
+use crate::primitives::{ClusterId, GroupId, Member, NodeId, StorageId};
 
 use super::link::Pulse;
 use super::messages::{Answer, Order};
@@ -30,6 +30,7 @@ pub enum Packet {
     /// A message between two replicas of a group.
     Group(Box<Envelope>),
     /// A message between the hosts themselves.
+    #[doc(hidden)]
     Host(Box<HostMessage>),
 }
 
@@ -114,12 +115,6 @@ pub(in crate::groups) enum NoStore {
     Closed,
 }
 
-impl From<HostMessage> for Packet {
-    fn from(message: HostMessage) -> Self {
-        Self::Host(Box::new(message))
-    }
-}
-
 impl Packet {
     /// Returns the host that sent it. A transport that authenticates its peers should compare the two.
     #[must_use]
@@ -182,7 +177,7 @@ impl Packet {
             HOST_WITH_NOTE => {
                 let (note, message) = codec::decode_value(&frame[1..])?;
                 let note = Some(note);
-                Ok(HostMessage { note, ..message }.into())
+                Ok(Self::Host(HostMessage { note, ..message }.into()))
             }
             found => Err(DecodeError::Control(format!(
                 "packet kind {found}, expected {GROUP} (group), {HOST} or {HOST_WITH_NOTE} (host)"

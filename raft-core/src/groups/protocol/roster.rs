@@ -9,8 +9,8 @@
 use serde::{Deserialize, Serialize};
 
 use crate::codec::value_bytes;
-use crate::types::NodeId;
-use crate::types::collections::VecMap;
+use crate::collections::VecMap;
+use crate::primitives::NodeId;
 
 /// The most entries that a roster takes from other hosts. It bounds the memory that they can take.
 const ENTRIES_MAX: usize = 4_096;

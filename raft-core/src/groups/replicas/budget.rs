@@ -98,6 +98,9 @@ impl<S: StateMachine> Groups<S> {
         let usage = Usage::of(&slot.replica);
         self.usage.replace(slot.usage, usage);
         slot.usage = usage;
+        if slot.replica.emits_events() {
+            self.account_events(slot_index);
+        }
     }
 
     /// Adds the effect of the latest admitted input to the sum of the host. That has to wait until the next input or drain,

@@ -17,8 +17,8 @@ use crate::event::Input;
 use crate::groups::{Groups, GroupsInput, GroupsOutput, Packet};
 use crate::message::{AppendOutcome, Body, Envelope};
 use crate::node::Forecast;
+use crate::primitives::{Boot, Index, PersistId, ReplicaId, StorageId, Time};
 use crate::replica::StateMachine;
-use crate::types::{Boot, Index, PersistId, ReplicaId, StorageId, Time};
 
 use super::slot::SlotIndex;
 

@@ -13,13 +13,13 @@ use alloc::string::String;
 use rand_core::Rng;
 
 use crate::action::{Action, Observation, Rejection};
+use crate::collections::IdMap;
 use crate::event::Input;
 use crate::groups::protocol::packet::Store;
 use crate::groups::{Groups, GroupsError, ReplicaId};
 use crate::membership::change::{ChangeRefusal, MemberChange, MembershipChange};
+use crate::primitives::{ClusterId, GroupId, Member, NodeId, RequestId, Time};
 use crate::replica::{Admin, AdminStep, Output, RequestError, StateMachine};
-use crate::types::collections::IdMap;
-use crate::types::{ClusterId, GroupId, Member, NodeId, RequestId, Time};
 
 use super::slot::SlotIndex;
 use super::stores::Caller;

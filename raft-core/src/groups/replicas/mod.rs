@@ -3,6 +3,7 @@
 //! Read first: `slot.rs`.
 
 pub(super) mod budget;
+pub(super) mod event_budget;
 pub(super) mod mailbox;
 pub(super) mod membership;
 pub(super) mod permits;

@@ -18,8 +18,8 @@ use alloc::vec::Vec;
 use crate::event::Input;
 use crate::groups::{Groups, GroupsOutput};
 use crate::message::{Body, Envelope};
+use crate::primitives::{Member, NodeId, Time};
 use crate::replica::{SnapshotJob, StateMachine};
-use crate::types::{Member, NodeId, Time};
 
 use super::slot::{Slot, SlotIndex};
 

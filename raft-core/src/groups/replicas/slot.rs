@@ -6,15 +6,15 @@
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
+use crate::collections::group_map::GroupMap;
+pub(in crate::groups) use crate::collections::group_map::SlotIndex;
 use crate::event::{Event, Input};
 use crate::groups::ReplicaId;
 use crate::groups::campaigns::admission::Campaigner;
 use crate::message::Envelope;
 use crate::node::{Partner, SteadyClaims};
-use crate::replica::{Replica, SnapshotBackoff, SnapshotJob, StateMachine, Task};
-use crate::types::group_map::GroupMap;
-pub(in crate::groups) use crate::types::group_map::SlotIndex;
-use crate::types::{Member, Time};
+use crate::primitives::{Member, Time};
+use crate::replica::{Replica, SnapshotJob, StateMachine, Task};
 
 use super::budget::Usage;
 use super::membership::Changes;
@@ -50,8 +50,8 @@ pub(in crate::groups) struct Slot<S: StateMachine> {
     /// Its part of the host's usage.
     pub(in crate::groups) usage: Usage,
     pub(in crate::groups) replica: Replica<S>,
-    /// Delays the reports of repeated failures to receive a snapshot.
-    pub(in crate::groups) backoff: SnapshotBackoff,
+    /// Its part of the [budget for events](super::event_budget).
+    pub(in crate::groups) borrowed_event_bytes: usize,
     /// The partners of the replica at the last exchange of claims.
     pub(in crate::groups) partners: Vec<Partner>,
     /// When it has to return the permit to take a snapshot, unless it has an image. Its state machine may hang.
@@ -77,7 +77,6 @@ impl<S: StateMachine> Slot<S> {
         replica.bar_snapshots(true);
         Self {
             id,
-            backoff: SnapshotBackoff::new(replica.node().options()),
             replica,
             partners: Vec::new(),
             has_link_changes: false,
@@ -85,6 +84,7 @@ impl<S: StateMachine> Slot<S> {
             needs_full_turn: true,
             has_open_mailbox: false,
             usage: Usage::default(),
+            borrowed_event_bytes: 0,
             is_throttled: false,
             is_uncommitted_limited: false,
             wants_to_take: false,
@@ -111,7 +111,6 @@ impl<S: StateMachine> Slot<S> {
     #[inline(always)]
     pub(in crate::groups) fn take_due_task(&mut self) -> Option<Task<S>> {
         if self.replica.has_calls() {
-            self.replica.keep_results();
             self.replica.take_task()
         } else {
             None
@@ -137,6 +136,7 @@ impl<S: StateMachine> Slot<S> {
             // These fields stand for no work.
             id: _,
             needs_full_turn: _,
+            borrowed_event_bytes: _,
             has_open_mailbox: _,
             deadline: _,
             idle_at: _,
@@ -152,7 +152,6 @@ impl<S: StateMachine> Slot<S> {
             is_uncommitted_limited,
             wants_to_take,
             wants_to_receive,
-            backoff,
             permit_ends,
             late_image,
             offer,
@@ -169,7 +168,6 @@ impl<S: StateMachine> Slot<S> {
         *has_link_changes
             || is_limited
             || uses_permit
-            || backoff.next_deadline().is_some()
             || campaigner.is_active()
             || caller.is_some()
             || changes.is_some()
@@ -185,7 +183,6 @@ impl<S: StateMachine> Slot<S> {
     pub(in crate::groups) fn next_deadline(&self) -> Time {
         let changes = self.changes.as_deref().and_then(Changes::next_deadline);
         let changes = changes.unwrap_or(Time::NEVER);
-        let backoff = self.backoff.next_deadline().unwrap_or(Time::NEVER);
         let replica = self.replica.next_deadline().unwrap_or(Time::NEVER);
         let store = if self.wants_to_receive && !self.is_fetch_paused {
             self.replica.fetch_store_due()
@@ -193,7 +190,7 @@ impl<S: StateMachine> Slot<S> {
             Time::NEVER
         };
         let permits = self.permit_ends.min(store);
-        replica.min(changes).min(backoff).min(permits)
+        replica.min(changes).min(permits)
     }
 }
 

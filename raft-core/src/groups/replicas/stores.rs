@@ -23,10 +23,10 @@ use crate::groups::protocol::link::{Link, PeerVersion};
 use crate::groups::protocol::packet::{Content, NoStore, Store};
 use crate::groups::{Groups, GroupsError, GroupsOutput, ReplicaId, draw_id};
 use crate::message::DiskHealth;
-use crate::replica::{Admin, Replica, StateMachine};
-use crate::types::{
+use crate::primitives::{
     ClusterId, GroupId, Identity, Index, Member, NodeId, RequestId, Span, StorageId, Time,
 };
+use crate::replica::{Admin, Replica, StateMachine};
 
 use super::budget::Usage;
 use super::mailbox::Mailbox;
@@ -88,6 +88,7 @@ impl<S: StateMachine> Groups<S> {
         self.note_versions_of(&replica);
         self.limit_first_agreement(&mut replica);
 
+        replica.lend_event_bytes(self.options.shared_event_bytes);
         let slot_index = self.slots.insert(group, Box::new(Slot::new(id, replica)));
         self.slots[slot_index].caller = caller;
         // A slot that was used before has its mailbox already.
@@ -379,6 +380,7 @@ impl<S: StateMachine> Groups<S> {
         slot.give(self.now, Input::StorageFailed);
         slot.replica.drain(&mut outputs);
         self.usage.replace(slot.usage, Usage::default());
+        self.set_borrowed(slot_index, 0);
         for output in outputs {
             // The outcomes of the changes that the host has requested are not for the driver.
             if output.ends_request() && !self.consume_for_changes(slot_index, &output) {

@@ -8,8 +8,8 @@
 use alloc::vec::Vec;
 
 use crate::groups::{Groups, GroupsOutput};
+use crate::primitives::{GroupId, ReplicaId, Time};
 use crate::replica::{Done, StateMachine, Task};
-use crate::types::{GroupId, ReplicaId, Time};
 
 impl<S: StateMachine> Groups<S> {
     /// Appends the pending work of these groups to `outputs`. [`Groups::drain`] is still needed for all other work.

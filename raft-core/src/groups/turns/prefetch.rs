@@ -9,8 +9,8 @@
 use crate::groups::Groups;
 use crate::groups::replicas::slot::{Slot, SlotIndex};
 use crate::node::prefetch;
+use crate::primitives::GroupId;
 use crate::replica::StateMachine;
-use crate::types::GroupId;
 
 /// The number of replicas whose memory is loaded together.
 pub(in crate::groups) const PREFETCHED_MAX: usize = 16;

@@ -6,7 +6,7 @@ use alloc::collections::{BTreeSet, VecDeque};
 use alloc::vec::Vec;
 
 use crate::groups::replicas::slot::SlotIndex;
-use crate::types::Time;
+use crate::primitives::Time;
 
 /// The queue and the timers of a host. It knows each replica by its index in the table of slots.
 #[derive(Debug, Default)]

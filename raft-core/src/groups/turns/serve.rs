@@ -22,8 +22,8 @@ use crate::groups::replicas::slot::{Slot, SlotIndex};
 use crate::groups::{Groups, GroupsOutput, Packet, ReplicaId};
 use crate::message::Envelope;
 use crate::node::wants_to_hand_over;
+use crate::primitives::{NodeId, Time};
 use crate::replica::{Output, PassOn, SnapshotJob, StateMachine};
-use crate::types::{NodeId, Time};
 
 /// Memory for the drain of one replica. All share it, so it stays in the processor's cache.
 pub(in crate::groups) struct Scratch<S: StateMachine> {
@@ -110,7 +110,7 @@ impl<S: StateMachine> Groups<S> {
         if slot.needs_full_turn {
             self.route_all(slot_index);
         } else if !self.scratch.outputs.is_empty() {
-            // Only the outcomes of requests are left.
+            // Only the outcomes of requests are left. Other outputs are rare work.
             let outcomes = self.scratch.outputs.drain(..);
             self.outbox
                 .extend(outcomes.map(|outcome| GroupsOutput::Replica(slot.id, outcome)));
@@ -223,8 +223,6 @@ impl<S: StateMachine> Groups<S> {
         } else {
             self.slots[slot_index].give(now, Input::Tick);
         }
-        let slot = &mut self.slots[slot_index];
-        slot.backoff.poll(&mut slot.replica, now);
     }
 
     /// Moves the outputs of a full turn from `scratch` to the outbox, followed by the snapshot jobs that are due.
@@ -247,29 +245,24 @@ impl<S: StateMachine> Groups<S> {
         if let Some(job) = self.slots[slot_index].late_image.take() {
             self.write_image(slot_index, *job);
         }
-        // A state waits to be hashed, for the comparison with those of the other members.
-        if let Some(state) = self.slots[slot_index].replica.take_frozen() {
-            self.outbox
-                .push(GroupsOutput::Snapshot(id, SnapshotJob::Hash(state)));
-        }
     }
 
     /// Passes one output of a replica to the driver: as a packet, as a snapshot job, or unchanged.
     fn route(&mut self, slot_index: SlotIndex, id: ReplicaId, output: Output<S>) {
         if let Output::Action(Action::Send(envelope)) = output {
             send(&mut self.outbox, self.node, envelope);
-        } else if output.ends_request() || matches!(output, Output::Action(_)) {
-            if let Output::Action(Action::Observed(observation)) = &output {
-                self.note_observation(slot_index, id, observation);
-            }
-            self.outbox.push(GroupsOutput::Replica(id, output));
-        } else if let Some(job) = output.into_snapshot_job() {
+        } else if let Output::Job(job) = output {
             // Only the job that writes an image needs the permit to take a snapshot.
             if matches!(job, SnapshotJob::Take(..)) {
                 self.write_image(slot_index, job);
             } else {
                 self.outbox.push(GroupsOutput::Snapshot(id, job));
             }
+        } else {
+            if let Output::Action(Action::Observed(observation)) = &output {
+                self.note_observation(slot_index, id, observation);
+            }
+            self.outbox.push(GroupsOutput::Replica(id, output));
         }
     }
 

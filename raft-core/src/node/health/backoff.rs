@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::types::{Span, Time};
+use crate::primitives::{Span, Time};
 
 /// The longest pause, in multiples of the first one.
 const FACTOR_MAX: u64 = 16;

@@ -12,9 +12,9 @@ use core::hash::{Hash, Hasher};
 
 use serde::{Deserialize, Serialize};
 
-use crate::node::parts::leader_view::LeaderView;
+use crate::node::peers::LeaderView;
 use crate::options::Options;
-use crate::types::{Index, Span, Time};
+use crate::primitives::{Index, Span, Time};
 
 /// A write is slow if it takes at least this many times as long as the commit of its entry. The
 /// commit counts as at least one heartbeat interval.

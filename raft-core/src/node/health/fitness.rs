@@ -5,7 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::types::{Span, Time};
+use crate::primitives::{Span, Time};
 
 use super::own_health::HANDOVER_TIMEOUTS;
 

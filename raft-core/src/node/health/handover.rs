@@ -35,7 +35,7 @@ use crate::action::{Action, Alert, HandOverReason, Observation};
 use crate::message::{Body, DiskHealth, Envelope};
 use crate::node::Node;
 use crate::node::reports::leader_change::{LeaderChangeReason, TransferCause};
-use crate::types::Member;
+use crate::primitives::Member;
 
 use super::disk_lag::DiskLag;
 use super::fitness::{Fitness, LeadershipRequest};

@@ -12,6 +12,7 @@
 //!
 //! `readiness.rs` has the rule that says when a replica can serve.
 
+mod backoff;
 pub(super) mod disk_lag;
 pub(super) mod fitness;
 pub(super) mod handover;

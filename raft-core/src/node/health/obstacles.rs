@@ -13,13 +13,12 @@
 use serde::{Deserialize, Serialize};
 
 use crate::action::HandOverReason;
+use crate::collections::lazy_box::Initial;
 use crate::membership::configuration::Configuration;
-use crate::node::parts::by_member::ByMember;
-use crate::node::parts::lazy_box::Initial;
-use crate::node::parts::leader_view::{LeaderView, is_majority};
+use crate::node::peers::{ByMember, LeaderView, is_majority};
 use crate::node::reports::leader_change::TransferCause;
 use crate::node::storage::full_disks::LogTooLong;
-use crate::types::{Member, Span, Time};
+use crate::primitives::{Member, Span, Time};
 
 /// Reports of lost proposals in a row after which a member counts as cut off. Each one is for
 /// another message, or another repetition of it.

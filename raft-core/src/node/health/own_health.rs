@@ -10,11 +10,11 @@ use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
 use crate::action::HandOverReason;
+use crate::log::raft_log::RaftLog;
 use crate::message::DiskHealth;
-use crate::node::parts::backoff::Backoff;
-use crate::node::parts::raft_log::RaftLog;
+use crate::node::health::backoff::Backoff;
 use crate::node::reports::leader_change::TransferCause;
-use crate::types::{Index, Member, Span, Term, Time};
+use crate::primitives::{Index, Member, Span, Term, Time};
 
 /// Election timeouts before a follower asks for leadership, and between two transfers that a leader
 /// starts without a request.

@@ -12,12 +12,12 @@ use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
 
+use crate::codec::extension::{Extension, Readiness};
 use crate::membership::configuration::Configuration;
 use crate::message::Envelope;
 use crate::node::Node;
-use crate::node::parts::carrier::{Extension, Readiness};
 use crate::node::reports::status::Status;
-use crate::types::{Boot, ClusterId, Index, Member, Time};
+use crate::primitives::{Boot, ClusterId, Index, Member, Time};
 
 /// A leader's latest question, until the answer is no longer [`Readiness::Loading`].
 #[derive(Clone, Copy, Debug, Hash, Serialize, Deserialize)]
@@ -137,14 +137,14 @@ pub(in crate::node) fn ask_for_readiness(
     }
 }
 
-/// Handles the carrier of an extension. It changes no term, and is no sign of life.
+/// Handles an extension message. It changes no term, and is no sign of life.
 #[cold]
-pub(in crate::node) fn on_carrier(node: &mut Node, envelope: &Envelope) {
-    if envelope.term != node.hard_state.term {
+pub(in crate::node) fn on_extension(node: &mut Node, envelope: &Envelope) {
+    if envelope.term != node.hard_state.term || Extension::receiver_of(envelope) != node.boot {
         return;
     }
     let sender = envelope.from.member;
-    match Extension::decode(envelope, node.boot) {
+    match Extension::of(&envelope.body) {
         Some(Extension::AskReadiness {
             stamp,
             commit,
@@ -167,7 +167,11 @@ pub(in crate::node) fn on_carrier(node: &mut Node, envelope: &Envelope) {
                 inquiry.note_answer(sender, envelope.boot, stamp, readiness);
             }
         }
-        Some(Extension::AskReadiness { .. }) | None => {}
+        // A replica handles the variants.
+        Some(
+            Extension::AskReadiness { .. } | Extension::AskVariants | Extension::KnownVariants(_),
+        )
+        | None => {}
     }
 }
 

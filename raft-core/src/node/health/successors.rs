@@ -8,12 +8,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::membership::configuration::Configuration;
 use crate::message::DiskHealth;
-use crate::node::parts::backoff::Backoff;
-use crate::node::parts::by_member::ByMember;
-use crate::node::parts::leader_view::LeaderView;
-use crate::node::parts::progress::{Progress, ProgressState};
+use crate::node::health::backoff::Backoff;
+use crate::node::peers::{ByMember, LeaderView, Progress, ProgressState};
 use crate::options::Options;
-use crate::types::{Boot, Index, Member, Span, Time};
+use crate::primitives::{Boot, Index, Member, Span, Time};
 
 use super::fitness::Fitness;
 use super::own_health::HANDOVER_TIMEOUTS;

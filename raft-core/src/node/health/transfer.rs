@@ -13,11 +13,11 @@ use serde::{Deserialize, Serialize};
 use crate::action::TransferRefusal;
 use crate::entry::Payload;
 use crate::message::{Body, ControlOutcome, DiskHealth, Envelope, LeaderRound};
-use crate::node::parts::leader_view::LeaderView;
+use crate::node::peers::LeaderView;
 use crate::node::reports::leader_change::{LeaderChangeReason, TransferCause};
 use crate::node::requests::table::Ticket;
 use crate::node::{Node, Role};
-use crate::types::{EntryId, Member, NodeId, Round, Time};
+use crate::primitives::{EntryId, Member, NodeId, Round, Time};
 
 use super::readiness::may_take_over;
 use super::successors::Ranking;

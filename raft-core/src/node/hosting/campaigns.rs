@@ -5,7 +5,7 @@
 use crate::message::{Body, Envelope};
 use crate::node::health::handover::postpone_handover;
 use crate::node::{Node, Role};
-use crate::types::{Member, Time};
+use crate::primitives::{Member, Time};
 
 /// The part of a node in the election of its group, for a host that limits campaigns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,7 +58,7 @@ impl Node {
 
     /// Returns whether a reply belongs to the present campaign.
     pub(crate) fn awaits_ballot(&self, reply: &Envelope) -> bool {
-        matches!(&*self.role, Role::PreCandidate(campaign) | Role::Candidate(campaign) if campaign.is_answered_in(reply.session))
+        matches!(&*self.role, Role::PreCandidate(campaign) | Role::Candidate(campaign) if campaign.session == reply.session)
     }
 
     /// Returns whether a `Tick` at this time may start a campaign.

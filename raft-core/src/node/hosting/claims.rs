@@ -13,10 +13,8 @@
 use serde::{Deserialize, Serialize};
 
 use crate::event::LinkState;
-use crate::node::parts::by_member::ByMember;
-use crate::node::parts::leader_view::LeaderView;
-use crate::node::parts::progress::Progress;
-use crate::types::{Boot, Index, Member, Term};
+use crate::node::peers::{ByMember, LeaderView, Progress};
+use crate::primitives::{Boot, Index, Member, Term};
 
 /// The number of variants of [`LinkState`].
 const LINK_STATES: u64 = 3;

@@ -13,9 +13,9 @@ use crate::action::Action;
 use crate::event::{Event, Input};
 use crate::message::{AppendOutcome, Body, Envelope};
 use crate::node::follower::Acknowledgement;
-use crate::node::parts::progress::Progress;
+use crate::node::peers::Progress;
 use crate::node::{Node, Role};
-use crate::types::{Identity, Index, PersistId};
+use crate::primitives::{Identity, Index, PersistId};
 
 /// The inputs that a drained node is likely to get, and for which it would do nothing or only
 /// reply.

@@ -1,7 +1,7 @@
 //! The schedule of regular heartbeats: when a leader with claims needs them, and which peers get
 //! them.
 //!
-//! Read first: `claims.rs`, and `parts/heartbeat_pace.rs` for the pace of one peer.
+//! Read first: `claims.rs`, and `peers/heartbeat_pace.rs` for the pace of one peer.
 //!
 //! Invariant: a leader without claims uses none of this, and sends every round to every peer.
 
@@ -10,11 +10,8 @@ use serde::{Deserialize, Serialize};
 use crate::event::LinkState;
 use crate::message::DiskHealth;
 use crate::node::health::successors::Successors;
-use crate::node::parts::by_member::ByMember;
-use crate::node::parts::heartbeat_pace::Need;
-use crate::node::parts::leader_view::{LeaderView, is_majority};
-use crate::node::parts::progress::Progress;
-use crate::types::{Index, Member, Round, Span, Time};
+use crate::node::peers::{ByMember, LeaderView, Need, Progress, is_majority};
+use crate::primitives::{Index, Member, Round, Span, Time};
 
 /// Election timeouts between the heartbeats of a group that is idle apart from an unhealthy member.
 const UNHEALTHY_TIMEOUTS: u64 = 8;

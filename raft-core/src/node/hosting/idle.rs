@@ -6,7 +6,7 @@ use crate::event::LinkState;
 use crate::message::DiskHealth;
 use crate::node::Node;
 use crate::node::follower::Follower;
-use crate::types::{Member, Span, Term, Time};
+use crate::primitives::{Member, Span, Term, Time};
 
 use super::claims::{Claims, has_claims_of_a_majority, unneeded_by_peers};
 use super::heartbeats::{PacedRound, pause_rounds};
@@ -37,7 +37,7 @@ impl Node {
             && self.now >= follower.contact + self.options.election_timeout;
         let cold_needs_none = self.cold.existing().is_none_or(|cold| {
             // Held requests wait for the next message of the leader.
-            !cold.vacancy.holds_requests()
+            !cold.leader_wait.holds_requests()
                 // The leader has to wake, and find out whether its messages arrive.
                 && !cold.outgoing.is_overdue()
                 && cold.health.is_machine_sound()

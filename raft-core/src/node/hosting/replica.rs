@@ -9,7 +9,7 @@ use crate::membership::versions::Versions;
 use crate::message::{Body, Envelope, Session};
 use crate::node::Node;
 use crate::node::membership::upgrade::Upgrade;
-use crate::types::{ClusterId, EntryId, Identity, Index, Member, StorageId, Term, Time};
+use crate::primitives::{ClusterId, EntryId, Identity, Index, Member, StorageId, Term, Time};
 
 /// A fact that only the replica or its host knows.
 #[derive(Debug)]

@@ -10,9 +10,9 @@ use crate::membership::change::ChangeRefusal;
 use crate::membership::versions::Versions;
 use crate::message::{Body, Control, ControlOutcome, Envelope};
 use crate::node::Node;
-use crate::node::parts::leader_view::LeaderView;
+use crate::node::peers::LeaderView;
 use crate::node::requests::table::Ticket;
-use crate::types::{EntryId, RequestId, Time};
+use crate::primitives::{EntryId, RequestId, Time};
 
 use super::changes::Stage;
 use super::upgrade::{AgreedRecords, LeaderVersions, Survey, SurveyOutcome};

@@ -8,15 +8,14 @@ use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
 
+use crate::codec::extension::Readiness;
+use crate::collections::VecMap;
 use crate::membership::change::ChangeWay;
 use crate::membership::configuration::Configuration;
 use crate::message::DiskHealth;
-use crate::node::parts::carrier::Readiness;
-use crate::node::parts::leader_view::LeaderView;
-use crate::node::parts::progress::Progress;
+use crate::node::peers::{LeaderView, Progress};
 use crate::options::Options;
-use crate::types::collections::VecMap;
-use crate::types::{Boot, Index, Member, NodeId, Span, Time};
+use crate::primitives::{Boot, Index, Member, NodeId, Span, Time};
 
 use super::inquiry::Inquiry;
 use super::voter_probe::{ProbeOutcome, VoterProbe};

@@ -17,19 +17,19 @@ use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
 use crate::action::{Action, Observation, TransferRefusal};
+use crate::codec::extension::Readiness;
 use crate::entry::Payload;
+use crate::log::raft_log::RaftLog;
 use crate::membership::change::{ChangeRefusal, ChangeWay, MemberChange, MembershipChange};
 use crate::membership::configuration::Configuration;
 use crate::membership::versions::Versions;
 use crate::message::{ControlOutcome, Session};
 use crate::node::health::readiness::ask_for_readiness;
-use crate::node::parts::carrier::Readiness;
-use crate::node::parts::progress::Progress;
-use crate::node::parts::raft_log::RaftLog;
+use crate::node::peers::Progress;
 use crate::node::requests::outgoing::Kind;
 use crate::node::requests::table::Ticket;
 use crate::node::{Node, Role};
-use crate::types::{EntryId, Index, Member, NodeId};
+use crate::primitives::{EntryId, Index, Member, NodeId};
 
 use super::catch_up::CatchUp;
 use super::departures::LINGER_TIMEOUTS;

@@ -7,10 +7,9 @@ use alloc::boxed::Box;
 
 use serde::{Deserialize, Serialize};
 
-use crate::node::parts::by_member::ByMember;
-use crate::node::parts::progress::Progress;
-use crate::node::parts::raft_log::RaftLog;
-use crate::types::{EntryId, Index, Time};
+use crate::log::raft_log::RaftLog;
+use crate::node::peers::{ByMember, Progress};
+use crate::primitives::{EntryId, Index, Time};
 
 /// Election timeouts for which a leader notifies a removed member, and for which that member waits
 /// for the leader's reply to its control requests.

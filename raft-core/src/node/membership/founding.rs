@@ -10,10 +10,9 @@
 //! campaign.
 
 use crate::membership::versions::Versions;
-use crate::message::{Envelope, Session};
+use crate::message::Envelope;
 use crate::node::Node;
-use crate::node::parts::reserved::FoundingMark;
-use crate::types::Index;
+use crate::primitives::Index;
 
 impl Node {
     /// Records the versions that all founders know.
@@ -61,14 +60,10 @@ impl Node {
         self.log.base().index == Index(0) && self.log.last().index == Index(entries as u64)
     }
 
-    /// Returns the session for the reply to a request for a vote or a pre-vote.
-    pub(in crate::node) fn ballot_session(&self, request: &Envelope) -> Session {
-        match FoundingMark::decode(request.session) {
-            Some(FoundingMark::Question) => {
-                FoundingMark::Answer(self.founder_versions()).encode(request.session)
-            }
-            Some(FoundingMark::Answer(_)) | None => request.session,
-        }
+    /// Returns the versions for the reply to a candidate or pre-candidate, if it asks for them.
+    pub(in crate::node) fn versions_for_ballot(&self, request: &Envelope) -> Option<Versions> {
+        let is_asked = request.session.asks_for_versions();
+        is_asked.then(|| self.founder_versions())
     }
 
     /// Returns the agreement that a new leader appends as its first entry, if any. `founders` are

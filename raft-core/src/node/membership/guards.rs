@@ -7,12 +7,12 @@
 use serde::{Deserialize, Serialize};
 
 use crate::action::Rejection;
+use crate::collections::lazy_box::Initial;
 use crate::membership::configuration::Configuration;
 use crate::membership::guards::Guards;
 use crate::node::Node;
-use crate::node::parts::lazy_box::Initial;
 use crate::node::reports::status::Status;
-use crate::types::{Index, Member, Time};
+use crate::primitives::{Index, Member, Time};
 
 /// The limits that a node's formation and its leader have put on it.
 #[derive(Clone, Debug, Hash, Serialize, Deserialize)]

@@ -18,19 +18,21 @@ use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
 use crate::action::{Action, HaltReason, IdentityRefusal, Outcome, Refusal, Rejection};
+use crate::collections::lazy_box::Initial;
 use crate::entry::{Entry, Payload};
 use crate::membership::change::MEMBERS_MAX;
 use crate::membership::configuration::Configuration;
 use crate::membership::versions::Versions;
 use crate::message::{Cause, Envelope};
 use crate::node::follower::Follower;
-use crate::node::parts::lazy_box::Initial;
-use crate::node::parts::lease_promise::Promise;
+use crate::node::peers::Promise;
 use crate::node::reports::leader_change::LeaderChangeReason;
 use crate::node::requests::outgoing::Kind;
-use crate::node::requests::table::{Standing, Ticket};
+use crate::node::requests::table::{Stage, Ticket};
 use crate::node::{Node, Role};
-use crate::types::{ClusterId, EntryId, Identity, Index, Member, RequestId, Span, StorageId, Term};
+use crate::primitives::{
+    ClusterId, EntryId, Identity, Index, Member, RequestId, Span, StorageId, Term,
+};
 
 use super::departures::ReportedRemoval;
 use super::joining::{Arrival, Joining};
@@ -128,7 +130,7 @@ impl Node {
         store: StorageId,
         term_min: Term,
     ) {
-        let Some(ticket) = self.admit(request, Standing::Handed) else {
+        let Some(ticket) = self.admit(request, Stage::Handed) else {
             return;
         };
         let wrong = self.cold.health.is_wrong().then_some(Rejection::WrongState);
@@ -152,7 +154,7 @@ impl Node {
         store: StorageId,
         address: String,
     ) {
-        let Some(ticket) = self.admit(request, Standing::Handed) else {
+        let Some(ticket) = self.admit(request, Stage::Handed) else {
             return;
         };
         if let Some(refusal) = self.refusal_of_init() {
@@ -307,7 +309,7 @@ impl Node {
         self.drop_leader(LeaderChangeReason::Left);
         self.fail_requests();
         // The request is always admitted, because no other one is pending.
-        let Some(ticket) = self.admit(request, Standing::Handed) else {
+        let Some(ticket) = self.admit(request, Stage::Handed) else {
             return;
         };
         self.outbox.retain(|action| {

@@ -9,12 +9,11 @@ use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
 
+use crate::codec::extension::Readiness;
+use crate::collections::VecMap;
 use crate::membership::configuration::Configuration;
-use crate::node::parts::carrier::Readiness;
-use crate::node::parts::leader_view::LeaderView;
-use crate::node::parts::progress::ProgressState;
-use crate::types::collections::VecMap;
-use crate::types::{Boot, Index, Member, Time};
+use crate::node::peers::{LeaderView, ProgressState};
+use crate::primitives::{Boot, Index, Member, Time};
 
 /// The questions of one change, and their answers.
 #[derive(Clone, Debug, Hash, Serialize, Deserialize)]

@@ -10,7 +10,7 @@ use alloc::boxed::Box;
 use serde::{Deserialize, Serialize};
 
 use crate::message::{Body, Envelope};
-use crate::types::{ClusterId, Identity, Span, Time};
+use crate::primitives::{ClusterId, Identity, Span, Time};
 
 /// Election timeouts of silence after which a blank store may listen to another cluster.
 const SILENCE_TIMEOUTS: u64 = 4;

@@ -5,7 +5,7 @@
 use crate::action::{Action, Alert};
 use crate::message::{Body, Envelope, Session};
 use crate::node::Node;
-use crate::types::{EntryId, Member};
+use crate::primitives::{EntryId, Member};
 
 use super::departures::ReportedRemoval;
 

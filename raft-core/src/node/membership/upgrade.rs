@@ -17,15 +17,15 @@ use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
 
+use crate::collections::VecMap;
 use crate::membership::change::{
     ChangeRefusal, Laggards, MEMBERS_MAX, MemberChange, MembershipChange,
 };
 use crate::membership::configuration::Configuration;
 use crate::membership::versions::Versions;
 use crate::message::Control;
-use crate::node::parts::leader_view::LeaderView;
-use crate::types::collections::VecMap;
-use crate::types::{Boot, Member, Span, Time};
+use crate::node::peers::LeaderView;
+use crate::primitives::{Boot, Member, Span, Time};
 
 /// Election timeouts for which the leader waits for the answers of all members.
 const WAIT_TIMEOUTS: u64 = 2;

@@ -15,9 +15,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::membership::configuration::Configuration;
 use crate::message::DiskHealth;
-use crate::node::parts::leader_view::{LeaderView, is_majority};
-use crate::node::parts::progress::ProgressState;
-use crate::types::{Index, Member, NodeId, Span, Time};
+use crate::node::peers::{LeaderView, ProgressState, is_majority};
+use crate::primitives::{Index, Member, NodeId, Span, Time};
 
 use super::inquiry::{Inquiry, Prospect};
 

@@ -3,9 +3,9 @@
 //! Invariant: an accepted number leaves enough of its range to count on from it.
 
 use crate::action::Refusal;
+use crate::codec::session::{ForwardExchange, Forwarder};
 use crate::message::{Body, Envelope};
-use crate::node::parts::reserved::{ForwardSession, Forwarder};
-use crate::types::Term;
+use crate::primitives::Term;
 
 /// Largest accepted jump of the term. No correct node misses so many terms, and larger jumps could
 /// exhaust them.
@@ -40,10 +40,12 @@ pub(crate) fn check_numbers(
     let replies = matches!(
         body,
         Body::ForwardProposalsReply { .. }
+            | Body::ProposalsReceipt
+            | Body::ControlUnderWay
             | Body::ForwardReadReply { .. }
             | Body::ForwardControlReply { .. }
     );
-    if replies && !ForwardSession::decode(envelope.session).is_of(receiver) {
+    if replies && !ForwardExchange::decode(envelope.session).is_of(receiver) {
         return Err(Refusal::StaleSession);
     }
     Ok(())

@@ -4,9 +4,9 @@
 //! new leader would send one to the followers that lag, and lose its majority before its first
 //! commit.
 
+use super::leader_view::LeaderView;
+use super::progress::Progress;
 use crate::message::DiskHealth;
-use crate::node::parts::leader_view::LeaderView;
-use crate::node::parts::progress::Progress;
 
 /// Each term without a commit divides the size of appends by 2 to the power of this.
 const FRUITLESS_SHIFT: u64 = 2;

@@ -10,7 +10,7 @@ use core::hash::{Hash, Hasher};
 use serde::{Deserialize, Serialize};
 
 use crate::membership::hashing::unordered;
-use crate::types::Member;
+use crate::primitives::Member;
 
 /// Up to this length a linear search is faster than a binary one.
 const FEW: usize = 8;
@@ -136,7 +136,7 @@ impl<V> ByMember<V> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::{NodeId, StorageId};
+    use crate::primitives::{NodeId, StorageId};
     use alloc::collections::BTreeMap;
     use alloc::format;
 

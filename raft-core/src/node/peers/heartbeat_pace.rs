@@ -12,7 +12,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::types::Round;
+use crate::primitives::Round;
 
 /// The most rounds between two heartbeats.
 const ROUNDS_MAX: u8 = 40;

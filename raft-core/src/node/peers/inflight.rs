@@ -4,7 +4,7 @@ use alloc::collections::VecDeque;
 
 use serde::{Deserialize, Serialize};
 
-use crate::types::Index;
+use crate::primitives::Index;
 
 /// Appends that were sent and not yet acknowledged, oldest first.
 #[derive(Clone, Debug, Hash, Default, PartialEq, Eq, Serialize, Deserialize)]

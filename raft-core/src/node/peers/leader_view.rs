@@ -5,16 +5,16 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::by_member::ByMember;
+use super::lease_promise::Rounds;
+use super::progress::Progress;
+use super::vote_wait::Stretch;
 use crate::event::LinkState;
+use crate::log::raft_log::RaftLog;
 use crate::membership::configuration::Configuration;
-use crate::node::parts::by_member::ByMember;
-use crate::node::parts::lease_promise::Rounds;
-use crate::node::parts::progress::Progress;
-use crate::node::parts::raft_log::RaftLog;
-use crate::node::parts::vote_wait::Stretch;
 use crate::options::Options;
+use crate::primitives::{Index, Member, Span, Term, Time};
 use crate::quorum::Tally;
-use crate::types::{Index, Member, Span, Term, Time};
 
 /// The commit indexes at the last two regular heartbeats.
 #[derive(Clone, Copy, Debug, Default, Hash, Serialize, Deserialize)]

@@ -10,7 +10,7 @@ use alloc::collections::VecDeque;
 use serde::{Deserialize, Serialize};
 
 use crate::message::{Cause, LeaderRound};
-use crate::types::{Index, Round, Span, Time};
+use crate::primitives::{Index, Round, Span, Time};
 
 /// Returns for how long a leader may rely on a promise, by its own clock, from the time of its request.
 ///
@@ -160,7 +160,7 @@ impl Rounds {
 mod tests {
     use super::*;
     use crate::options::Options;
-    use crate::types::{Member, Term};
+    use crate::primitives::{Member, Term};
 
     fn asked(term: u64, round: u64) -> LeaderRound {
         LeaderRound {

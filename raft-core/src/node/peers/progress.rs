@@ -8,11 +8,11 @@ use alloc::boxed::Box;
 
 use serde::{Deserialize, Serialize};
 
+use super::heartbeat_pace::HeartbeatPace;
+use super::inflight::Inflight;
 use crate::event::LinkState;
 use crate::message::{DiskHealth, Session};
-use crate::node::parts::heartbeat_pace::HeartbeatPace;
-use crate::node::parts::inflight::Inflight;
-use crate::types::{Boot, EntryId, Index, ReadTicket, Round, Time};
+use crate::primitives::{Boot, EntryId, Index, ReadTicket, Round, Time};
 
 /// The probes in a row that may be lost by chance, without a smaller limit for the next one.
 const CHANCE_LOSSES: u8 = 2;

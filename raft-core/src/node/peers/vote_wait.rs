@@ -16,8 +16,8 @@ use core::hash::{Hash, Hasher};
 
 use serde::{Deserialize, Serialize};
 
-use crate::node::parts::lazy_box::Initial;
-use crate::types::{Span, Time};
+use crate::collections::lazy_box::Initial;
+use crate::primitives::{Span, Time};
 
 /// The longest wait, in election timeouts.
 const TIMEOUTS_MAX: u8 = 16;

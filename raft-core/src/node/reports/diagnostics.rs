@@ -9,8 +9,8 @@ use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
 use crate::action::Refusal;
-use crate::node::parts::lazy_box::{Initial, LazyBox};
-use crate::types::{Index, Member, NodeId, Span, Term, Time};
+use crate::collections::lazy_box::{Initial, LazyBox};
+use crate::primitives::{Index, Member, NodeId, Span, Term, Time};
 
 use super::leader_change::{LeaderChange, LeaderChangeReason};
 use super::refused::Refused;

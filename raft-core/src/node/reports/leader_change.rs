@@ -10,10 +10,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::action::HandOverReason;
 use crate::message::Cause;
-use crate::node::parts::leader_view::LeaderView;
+use crate::node::peers::LeaderView;
 use crate::node::{Node, Role};
 use crate::options::Options;
-use crate::types::{Member, NodeId, Span, Term, Time};
+use crate::primitives::{Member, NodeId, Span, Term, Time};
 
 /// A change of leader as one node has seen it. The first leader since the start of the node is no
 /// change.

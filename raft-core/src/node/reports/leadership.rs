@@ -10,7 +10,7 @@
 
 use crate::action::RoleKind;
 use crate::node::Node;
-use crate::types::{Member, Span, Term, Time};
+use crate::primitives::{Member, Span, Term, Time};
 
 /// A node's view of the leadership of its cluster at one moment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

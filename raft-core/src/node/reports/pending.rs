@@ -9,7 +9,7 @@ use core::hash::{Hash, Hasher};
 use crate::log::TermRuns;
 use crate::membership::configuration::Configurations;
 use crate::node::{Node, Status};
-use crate::types::HardState;
+use crate::primitives::HardState;
 
 /// An [`Action`](crate::Action) whose completion the driver has not reported yet.
 #[derive(Clone, Copy, Debug, Hash, PartialEq, Eq, PartialOrd, Ord)]
@@ -90,7 +90,7 @@ impl<'a> Status<'a> {
     }
 
     /// Returns the configuration at the start of the log, and those in the log.
-    #[must_use]
+    #[doc(hidden)]
     pub const fn configurations(&self) -> &'a Configurations {
         &self.node.0.log.get().configurations
     }

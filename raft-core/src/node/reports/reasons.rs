@@ -9,7 +9,7 @@ use alloc::vec::Vec;
 
 use crate::action::HandOverReason;
 use crate::node::{LeaderChange, LeaderChangeReason, TransferCause};
-use crate::types::{NodeId, Span};
+use crate::primitives::{NodeId, Span};
 
 impl LeaderChange {
     /// Returns the reason in words. `own` is the node that has seen the change.
@@ -95,7 +95,7 @@ const fn millis(span: Span) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::{Term, Time};
+    use crate::primitives::{Term, Time};
 
     /// Checks the text with which node 4 explains that it has lost node 1 as its leader.
     #[track_caller]

@@ -8,9 +8,9 @@ use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
 
-use crate::node::parts::lazy_box::Initial;
-use crate::node::parts::leader_view::{LeaderView, is_majority};
-use crate::types::{Member, Span, Time};
+use crate::collections::lazy_box::Initial;
+use crate::node::peers::{LeaderView, is_majority};
+use crate::primitives::{Member, Span, Time};
 
 /// The election timeouts for which all answers of a peer must be late.
 const LASTING_TIMEOUTS: u64 = 8;

@@ -7,10 +7,10 @@ use serde::{Deserialize, Serialize};
 use crate::action::{Action, Observation, RoleKind};
 use crate::membership::configuration::{Configuration, Configurations};
 use crate::message::DiskHealth;
-use crate::node::parts::progress::{Progress, ProgressState};
+use crate::node::peers::{Progress, ProgressState};
 use crate::node::{HaltReason, LeaderChange, Node, Role};
 use crate::options::Options;
-use crate::types::{Boot, EntryId, Identity, Index, Member, NodeId, Term, Time};
+use crate::primitives::{Boot, EntryId, Identity, Index, Member, NodeId, Term, Time};
 
 use super::pending::Whole;
 use super::refused::Refused;
@@ -50,6 +50,7 @@ pub struct Status<'a> {
     /// one or has committed it: the node was removed while it was away.
     pub removed: Option<EntryId>,
     /// Counts of refused messages.
+    #[doc(hidden)]
     pub refused: &'a Refused,
     /// Requests of this node's own callers without an outcome.
     pub pending_requests: u32,
@@ -68,6 +69,7 @@ pub struct Status<'a> {
     pub halted: Option<HaltReason>,
     /// The last change of leader, or the one in progress. `None` if this node has known only one
     /// leader since its start.
+    #[doc(hidden)]
     pub leader_change: Option<&'a LeaderChange>,
     /// Whether the leader's disk is full: it refused a proposal of this node for that reason in the
     /// last 10 s, and has appended nothing since.
@@ -93,6 +95,7 @@ impl<'a> Status<'a> {
     }
 
     /// Returns how a leader sends entries to each of its peers. Empty unless this node leads.
+    #[doc(hidden)]
     pub fn replication(&self) -> impl Iterator<Item = (Member, ProgressState)> + 'a {
         self.progress().map(|(member, peer)| (member, peer.state))
     }

@@ -11,19 +11,19 @@
 use alloc::vec::Vec;
 
 use crate::action::{Outcome, Quota, Refusal, Rejection};
+use crate::codec::session::ForwardExchange;
 use crate::message::{Body, Control, ControlOutcome, Envelope, Session};
 use crate::node::Node;
-use crate::node::parts::reserved::{ForwardSession, Mark};
-use crate::types::{Member, RequestId};
+use crate::primitives::{Member, RequestId};
 
 use super::forwarding::forwarder;
+use super::leader_wait::Route;
 use super::outgoing::{Kind, Sent};
-use super::table::{Asker, Standing, Ticket};
-use super::vacancy::Route;
+use super::table::{Asker, Stage, Ticket};
 
 impl Node {
     pub(in crate::node) fn on_control(&mut self, request: RequestId, control: Control) {
-        let Some(ticket) = self.admit(request, Standing::Handed) else {
+        let Some(ticket) = self.admit(request, Stage::Handed) else {
             return;
         };
         if self.role.is_leader() {
@@ -34,7 +34,7 @@ impl Node {
             Route::To(leader) => self.forward_control(leader, ticket, control),
             Route::Wait | Route::Refuse if control == to_lead(self.me()) && self.may_campaign() => {
                 let cold = self.cold.make_mut();
-                cold.table.set_standing(ticket, Standing::Waiting);
+                cold.table.set_stage(ticket, Stage::Waiting);
                 cold.outgoing.push_campaign(ticket);
                 self.on_campaign();
             }
@@ -47,10 +47,7 @@ impl Node {
     pub(super) fn follow_orders_to_lead(&mut self) {
         for ticket in self.cold.make_mut().outgoing.take_campaigns() {
             if let Some(leader) = self.leader().filter(|leader| *leader != self.me()) {
-                self.cold
-                    .make_mut()
-                    .table
-                    .set_standing(ticket, Standing::Handed);
+                self.cold.make_mut().table.set_stage(ticket, Stage::Handed);
                 self.forward_control(leader, ticket, to_lead(self.me()));
             } else {
                 let outcome = ControlOutcome::Transferred(self.hard_state.term);
@@ -86,7 +83,7 @@ impl Node {
             return;
         };
         for (leader, number, control) in cold.outgoing.repetitions((leader, term), self.now, next) {
-            let session = ForwardSession::new(term, sender, number).marked(Mark::Repeated);
+            let session = ForwardExchange::new(term, sender, number).repeated(true);
             self.send(leader, session.encode(), Body::ForwardControl { control });
         }
     }
@@ -110,7 +107,7 @@ impl Node {
             self.answer_control(origin, session, ControlOutcome::NotLeader);
             return;
         }
-        match self.admit_from(envelope, Standing::Handed) {
+        match self.admit_from(envelope, Stage::Handed) {
             Some(ticket) => self.take_control(ticket, control.clone()),
             None => self.answer_control(origin, session, ControlOutcome::Busy),
         }
@@ -122,20 +119,20 @@ impl Node {
     /// The reply has the epoch of the first message. After a rollback, the sender may use the number
     /// for another request. It then refuses the reply, because its seed has changed.
     fn answer_again(&mut self, origin: Member, session: Session) {
-        if ForwardSession::decode(session).mark != Mark::Repeated {
+        if !ForwardExchange::decode(session).is_repeated {
             return;
         }
         let incoming = &self.counters.get_or_insert_default().incoming;
         let open = self.cold.table.open_control_of(origin, session);
-        let (first, mark, outcome) = if let Some(first) = open {
-            (first, Mark::UnderWay, ControlOutcome::Busy)
+        let (first, body) = if let Some(first) = open {
+            (first, Body::ControlUnderWay)
         } else if let Some((first, outcome)) = incoming.answer_to(origin, session) {
-            (first, Mark::Repeated, outcome)
+            (first, Body::ForwardControlReply { outcome })
         } else {
             return;
         };
-        let session = ForwardSession::decode(first).marked(mark).encode();
-        self.send(origin, session, Body::ForwardControlReply { outcome });
+        let session = ForwardExchange::decode(first).repeated(open.is_none());
+        self.send(origin, session.encode(), body);
     }
 
     fn take_control(&mut self, ticket: Ticket, control: Control) {
@@ -184,10 +181,11 @@ impl Node {
         self.send(member, session, Body::ForwardControlReply { outcome });
     }
 
+    /// Handles the reply to a control request. It has no outcome while the request is in progress.
     pub(in crate::node) fn on_forward_control_reply(
         &mut self,
         envelope: &Envelope,
-        outcome: ControlOutcome,
+        outcome: Option<ControlOutcome>,
     ) {
         let from = envelope.from.member;
         let session = envelope.session;
@@ -197,10 +195,9 @@ impl Node {
             self.refuse(from, Refusal::StaleSession);
             return;
         };
-        if ForwardSession::decode(session).mark == Mark::UnderWay {
-            self.renew(ticket);
-            return;
-        }
+        let Some(outcome) = outcome else {
+            return self.renew(ticket);
+        };
         let outgoing = &mut self.cold.make_mut().outgoing;
         outgoing.answered(Kind::Control, from, session, |_| true);
         self.resolve(ticket, local_outcome(outcome, self.role.not_leader()));

@@ -10,12 +10,12 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use crate::action::{Refusal, Rejection};
+use crate::codec::session::{ForwardExchange, Sequence};
+use crate::collections::lazy_box::LazyBox;
 use crate::entry::Payload;
 use crate::message::{Body, Envelope, ForwardOutcome, Session};
 use crate::node::Node;
-use crate::node::parts::lazy_box::LazyBox;
-use crate::node::parts::reserved::{ForwardSession, Forwarded, Mark, Sequence};
-use crate::types::Member;
+use crate::primitives::Member;
 
 use super::incoming::{Arrival, Held, HeldForwards, Incoming};
 use super::proposals::too_large;
@@ -50,11 +50,11 @@ impl Node {
     pub(in crate::node) fn on_forward_proposals(
         &mut self,
         envelope: &Envelope,
-        content: Forwarded<'_>,
+        commands: &[Bytes],
     ) {
         let origin = envelope.from.member;
         let session = envelope.session;
-        if ForwardSession::decode(session).sequence.is_none() {
+        if ForwardExchange::decode(session).sequence.is_none() {
             return self.refuse(origin, Refusal::Outdated);
         }
         if !self.can_answer_forwarded(envelope) {
@@ -68,7 +68,8 @@ impl Node {
             }
             return;
         }
-        let Forwarded::Proposals(commands) = content else {
+        let is_probe = commands.is_empty();
+        if is_probe {
             if incoming.shows_loss(envelope, arrival)
                 && let Some(leader) = self.role.as_leader_mut()
             {
@@ -76,7 +77,7 @@ impl Node {
                 obstacles.note_lost_proposals(origin, self.now, self.options.request_timeout);
             }
             return send_receipt(self, envelope, arrival);
-        };
+        }
         if let Some(leader) = self.role.as_leader_mut()
             && let Some(obstacles) = leader.obstacles.existing_mut()
         {
@@ -146,7 +147,7 @@ impl Node {
 /// Tells the sender of a probe or of an early message how far its sequence is accepted.
 #[cold]
 fn send_receipt(node: &mut Node, envelope: &Envelope, arrival: Arrival) {
-    let session = ForwardSession::decode(envelope.session);
+    let session = ForwardExchange::decode(envelope.session);
     let Some(sequence) = session.sequence.filter(|_| node.role.is_leader()) else {
         return;
     };
@@ -154,13 +155,15 @@ fn send_receipt(node: &mut Node, envelope: &Envelope, arrival: Arrival) {
         Arrival::Early { accepted } => accepted,
         Arrival::New | Arrival::Old => envelope.session.counter,
     };
-    let receipt = session.marked(Mark::Receipt).in_sequence(Sequence {
+    let receipt = session.repeated(false).in_sequence(Sequence {
         bound: Some(accepted),
         ..sequence
     });
-    let outcomes = Vec::new();
-    let body = Body::ForwardProposalsReply { outcomes };
-    node.send(envelope.from.member, receipt.encode(), body);
+    node.send(
+        envelope.from.member,
+        receipt.encode(),
+        Body::ProposalsReceipt,
+    );
 }
 
 /// Returns the form in which the sender of a proposal learns its rejection.

@@ -1,7 +1,7 @@
 //! Forwarding at the sender: proposals go to the leader, wait for the next one, or are refused.
 //!
-//! Read first: `vacancy.rs`, which chooses among these. `repetition.rs` decides on lost messages,
-//! and `forwarded.rs` has the leader's side.
+//! Read first: `leader_wait.rs`, which chooses among these. `repetition.rs` decides on lost
+//! messages, and `forwarded.rs` has the leader's side.
 //!
 //! Invariant: a proposal that was not sent to a leader was never appended, so it can be sent to any
 //! leader, or be refused. Proposals wait in order of arrival. Those that a leader returns are
@@ -11,15 +11,15 @@
 use alloc::vec::Vec;
 
 use crate::action::{Outcome, Quota, Refusal, Rejection};
+use crate::codec::session::{ForwardExchange, Forwarder};
 use crate::message::{Body, Envelope, ForwardOutcome};
 use crate::node::Node;
-use crate::node::parts::reserved::{ForwardSession, Forwarded, Forwarder, Mark};
-use crate::types::{EntryId, Index, Member, Span, Term};
+use crate::primitives::{EntryId, Index, Member, Span, Term};
 
+use super::leader_wait::Route;
 use super::outgoing::{Kind, Sent, Unsent};
 use super::repetition::Receipt;
-use super::table::Standing;
-use super::vacancy::Route;
+use super::table::Stage;
 
 impl Node {
     /// Returns the way of requests from this node, which does not lead.
@@ -28,7 +28,7 @@ impl Node {
         if !self.log.configuration().contains(self.me()) {
             return Route::Refuse;
         }
-        self.cold.vacancy.route(kind, self.leader(), self.now)
+        self.cold.leader_wait.route(kind, self.leader(), self.now)
     }
 
     /// Sends the queued requests, or lets them wait if the leader was lost since the last drain.
@@ -38,8 +38,8 @@ impl Node {
             .reported_role
             .is_some_and(|role| role.leader.is_some());
         if had_leader && self.leader().is_none() {
-            let vacancy = &mut self.cold.make_mut().vacancy;
-            vacancy.begin(self.now, self.options.election_timeout);
+            let leader_wait = &mut self.cold.make_mut().leader_wait;
+            leader_wait.begin(self.now, self.options.election_timeout);
         }
         if self.cold.outgoing.has_proposals() {
             self.flush_proposals();
@@ -107,7 +107,7 @@ impl Node {
             let cold = self.cold.make_mut();
             let (tickets, commands) = cold.outgoing.pop_batch(self.options.append_bytes_max);
             for ticket in &tickets {
-                cold.table.set_standing(*ticket, Standing::Handed);
+                cold.table.set_stage(*ticket, Stage::Handed);
             }
             let kept_max = self.options.uncommitted_bytes_max;
             let sent = Sent {
@@ -130,7 +130,7 @@ impl Node {
             .get_or_insert_default()
             .numbers
             .next(kind, self.boot);
-        let mut session = ForwardSession::new(sent.term, forwarder(self), number);
+        let mut session = ForwardExchange::new(sent.term, forwarder(self), number);
         if kind == Kind::Proposals {
             session = session.in_sequence(self.cold.outgoing.sequence_of(number, sent.term));
         }
@@ -163,9 +163,6 @@ impl Node {
         outcomes: &[ForwardOutcome],
     ) {
         let session = envelope.session;
-        if ForwardSession::decode(session).mark == Mark::Receipt {
-            return on_receipt(self, envelope);
-        }
         let outgoing = &self.cold.outgoing;
         let asked = outgoing.asked(Kind::Proposals, envelope.from.member, session);
         let after = asked.map_or(Index(0), |sent| sent.after);
@@ -211,7 +208,7 @@ impl Node {
                     continue;
                 }
                 (ForwardOutcome::NotLeader, Some(command)) => {
-                    table.set_standing(ticket, Standing::Waiting);
+                    table.set_stage(ticket, Stage::Waiting);
                     returned.push(Unsent { ticket, command });
                     continue;
                 }
@@ -233,8 +230,8 @@ impl Node {
     /// Holds requests of one kind back from the leader of `term`, if that is still the present one.
     pub(super) fn hold_back_from(&mut self, leader: Member, term: Term, kind: Kind) {
         if self.hard_state.term == term && self.leader() == Some(leader) {
-            let vacancy = &mut self.cold.make_mut().vacancy;
-            vacancy.hold_back(kind, self.now, self.options.election_timeout);
+            let leader_wait = &mut self.cold.make_mut().leader_wait;
+            leader_wait.hold_back(kind, self.now, self.options.election_timeout);
         }
     }
 
@@ -256,9 +253,14 @@ impl Node {
         if let Some(leader) = outgoing.check_replies(term, self.now, interval) {
             let numbers = &mut self.counters.get_or_insert_default().numbers;
             let number = numbers.next(Kind::Proposals, self.boot);
-            let session = ForwardSession::new(term, sender, number);
+            let session = ForwardExchange::new(term, sender, number);
             let session = session.in_sequence(outgoing.sequence_of(number, term));
-            self.send(leader, session.encode(), Forwarded::GAP_PROBE);
+            let commands = Vec::new();
+            self.send(
+                leader,
+                session.encode(),
+                Body::ForwardProposals { commands },
+            );
         }
     }
 
@@ -282,7 +284,7 @@ impl Node {
         self.shorten(Kind::Proposals, term, timeout);
         self.shorten(Kind::Control, term, timeout);
         let cold = self.cold.make_mut();
-        cold.vacancy.release();
+        cold.leader_wait.release();
         cold.outgoing.ask_reads_again(term);
         self.follow_orders_to_lead();
     }
@@ -322,10 +324,10 @@ pub(in crate::node) fn forwarder(node: &Node) -> Forwarder {
 
 /// Repeats the messages whose proposals or reply were lost, as a leader's receipt shows.
 #[cold]
-fn on_receipt(node: &mut Node, envelope: &Envelope) {
+pub(in crate::node) fn on_receipt(node: &mut Node, envelope: &Envelope) {
     let leader = envelope.from.member;
     let term = envelope.session.term;
-    let sequence = ForwardSession::decode(envelope.session).sequence;
+    let sequence = ForwardExchange::decode(envelope.session).sequence;
     let is_current = node.hard_state.term == term && node.leader() == Some(leader);
     let (Some(sequence), Some(cold)) = (sequence.filter(|_| is_current), node.cold.existing_mut())
     else {
@@ -339,7 +341,7 @@ fn on_receipt(node: &mut Node, envelope: &Envelope) {
         accepted: sequence.bound.unwrap_or(0),
     });
     for (number, commands) in repeated {
-        let session = ForwardSession::new(term, forwarder(node), number).marked(Mark::Repeated);
+        let session = ForwardExchange::new(term, forwarder(node), number).repeated(true);
         let session = session.in_sequence(node.cold.outgoing.sequence_of(number, term));
         let body = Body::ForwardProposals { commands };
         node.send(leader, session.encode(), body);

@@ -7,7 +7,7 @@ use core::num::NonZeroU64;
 
 use serde::{Deserialize, Serialize};
 
-use crate::types::{Index, Span, Time};
+use crate::primitives::{Index, Span, Time};
 
 /// Times at which the node learned which index makes its state up to date.
 ///

@@ -4,7 +4,7 @@
 
 use crate::action::{Action, Outcome, Quota, Rejection};
 use crate::node::Node;
-use crate::types::RequestId;
+use crate::primitives::RequestId;
 
 const REPEATED: Outcome = Outcome::Rejected(Rejection::Busy(Quota::RequestId));
 

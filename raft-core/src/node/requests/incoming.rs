@@ -10,14 +10,14 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::codec::outline;
+use crate::codec::session::{ForwardExchange, Sequence};
+use crate::collections::lazy_box::Initial;
 use crate::entry::OVERHEAD_BYTES;
 use crate::message::{ControlOutcome, Envelope, ForwardOutcome, Session};
-use crate::node::parts::by_member::ByMember;
-use crate::node::parts::forward_window::ForwardWindow;
-use crate::node::parts::lazy_box::Initial;
-use crate::node::parts::reserved::{ForwardSession, Mark, Sequence};
+use crate::node::peers::ByMember;
+use crate::node::requests::forward_window::ForwardWindow;
 use crate::options::Options;
-use crate::types::{Boot, Member, Term};
+use crate::primitives::{Boot, Member, Term};
 
 use super::outgoing::bytes_of;
 use super::replies::Replies;
@@ -74,14 +74,18 @@ struct Order {
 impl Order {
     fn accept(&mut self, session: Session, awaits_gaps: bool) -> Arrival {
         let number = session.counter;
-        let ForwardSession { mark, sequence, .. } = ForwardSession::decode(session);
+        let ForwardExchange {
+            is_repeated,
+            sequence,
+            ..
+        } = ForwardExchange::decode(session);
         // The node refuses a message without a sequence.
         let Some(Sequence { previous, .. }) = sequence else {
             return Arrival::Old;
         };
         let accepted = self.accepted;
         // A message that seems to be missing may have been accepted before the rollback.
-        if number <= accepted || (self.is_forgotten && mark == Mark::Repeated) {
+        if number <= accepted || (self.is_forgotten && is_repeated) {
             return Arrival::Old;
         }
         if awaits_gaps && !self.is_forgotten && previous > Some(accepted) {
@@ -156,7 +160,7 @@ impl Incoming {
         let Some(Proposer { order, .. }) = self.proposals.of(probe) else {
             return false;
         };
-        let Some(Sequence { pass, .. }) = ForwardSession::decode(probe.session).sequence else {
+        let Some(Sequence { pass, .. }) = ForwardExchange::decode(probe.session).sequence else {
             return false;
         };
         // On a slow link, several probes arrive before the repetition that the first has caused.
@@ -183,7 +187,7 @@ impl Incoming {
     ) -> Option<(Session, Vec<ForwardOutcome>)> {
         let replies = &mut self.proposals.of(envelope)?.replies;
         let number = envelope.session.counter;
-        if ForwardSession::decode(envelope.session).mark == Mark::Repeated {
+        if ForwardExchange::decode(envelope.session).is_repeated {
             return replies.get(number);
         }
         // The network has duplicated it, or its sender was rolled back and has other proposals with

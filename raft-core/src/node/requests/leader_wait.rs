@@ -5,13 +5,13 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::types::{Member, Span, Time};
+use crate::primitives::{Member, Span, Time};
 
 use super::outgoing::Kind;
 
 /// The wait for a new leader.
 #[derive(Clone, Copy, Debug, Hash, Serialize, Deserialize)]
-pub(in crate::node) struct Vacancy {
+pub(in crate::node) struct LeaderWait {
     /// End of the wait. Later requests are refused.
     until: Time,
     /// Whether the leader returned proposals because it stepped down, or is unreachable. It is sent
@@ -30,7 +30,7 @@ pub(super) enum Route {
     Refuse,
 }
 
-impl Vacancy {
+impl LeaderWait {
     pub(in crate::node) const NONE: Self = Self {
         until: Time(0),
         proposals_returned: false,

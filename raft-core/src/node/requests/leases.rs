@@ -39,11 +39,10 @@
 use crate::event::Consistency;
 use crate::message::{Cause, DiskHealth, Envelope, LeaderRound};
 use crate::node::Node;
-use crate::node::parts::leader_view::LeaderView;
-use crate::node::parts::lease_promise::worth;
+use crate::node::peers::{LeaderView, worth};
 use crate::node::reports::leader_change::{LeaderChangeReason, TransferCause};
 use crate::node::reports::slow_links::SlowLinks;
-use crate::types::{Member, Round, Span, Time};
+use crate::primitives::{Member, Round, Span, Time};
 
 impl LeaderView<'_> {
     /// Returns whether the leader may answer a read without a round of heartbeats.

@@ -5,7 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::types::{Boot, Term};
+use crate::primitives::{Boot, Term};
 
 use super::outgoing::Kind;
 

@@ -14,7 +14,7 @@ use crate::codec::outline;
 use crate::entry::OVERHEAD_BYTES;
 use crate::event::Consistency;
 use crate::message::{Control, Session};
-use crate::types::{Index, Member, Span, Term, Time};
+use crate::primitives::{Index, Member, Span, Term, Time};
 
 use super::repetition::Passes;
 use super::table::Ticket;

@@ -10,9 +10,9 @@ use alloc::boxed::Box;
 use crate::action::{Action, Outcome, Quota, Rejection};
 use crate::message::{ControlOutcome, Envelope};
 use crate::node::{Node, Role};
-use crate::types::RequestId;
+use crate::primitives::RequestId;
 
-use super::table::{Asker, Standing, Ticket};
+use super::table::{Asker, Stage, Ticket};
 
 impl Role {
     /// Returns the outcome of a request that only a leader can carry out.
@@ -53,29 +53,25 @@ impl Node {
     }
 
     /// Admits a request of this node's own caller, or refuses it if too many are pending.
-    pub(in crate::node) fn admit(
-        &mut self,
-        request: RequestId,
-        standing: Standing,
-    ) -> Option<Ticket> {
+    pub(in crate::node) fn admit(&mut self, request: RequestId, stage: Stage) -> Option<Ticket> {
         let deadline = self.now + self.options.request_timeout;
         let room = self.has_room_for(request);
         room.then(|| {
             self.cold
                 .make_mut()
                 .table
-                .admit(Asker::Here(request), standing, deadline)
+                .admit(Asker::Here(request), stage, deadline)
         })
     }
 
     /// Admits a request that another node sent to this leader, unless too many are pending.
-    pub(super) fn admit_from(&mut self, request: &Envelope, standing: Standing) -> Option<Ticket> {
+    pub(super) fn admit_from(&mut self, request: &Envelope, stage: Stage) -> Option<Ticket> {
         if self.cold.table.others() >= self.options.requests_max {
             return None;
         }
         let asker = Asker::There(Box::new((request.from.member, request.session)));
         let deadline = self.now + self.options.request_timeout;
-        Some(self.cold.make_mut().table.admit(asker, standing, deadline))
+        Some(self.cold.make_mut().table.admit(asker, stage, deadline))
     }
 
     /// Restarts the timeout of a request that is making progress.
@@ -115,17 +111,17 @@ impl Node {
         }
         let mut expired = false;
         while let Some(cold) = self.cold.existing_mut()
-            && let Some((asker, standing)) = cold.table.expired(now)
+            && let Some((asker, stage)) = cold.table.expired(now)
         {
             expired = true;
-            let outcome = match standing {
-                Standing::Waiting => self.role.unserved(),
-                Standing::Handed => Outcome::Unknown,
-                Standing::Read => Outcome::Rejected(Rejection::NoQuorum),
+            let outcome = match stage {
+                Stage::Waiting => self.role.unserved(),
+                Stage::Handed => Outcome::Unknown,
+                Stage::Read => Outcome::Rejected(Rejection::NoQuorum),
             };
             match asker {
                 Asker::Here(request) => self.report_outcome(request, outcome),
-                Asker::There(exchange) if standing == Standing::Handed => {
+                Asker::There(exchange) if stage == Stage::Handed => {
                     let (member, session) = *exchange;
                     self.answer_control(member, session, ControlOutcome::Unknown);
                 }
@@ -170,9 +166,9 @@ impl Node {
             return;
         };
         for admitted in core::mem::take(&mut cold.table).into_open() {
-            let outcome = match admitted.standing {
-                Standing::Waiting | Standing::Read => Outcome::Rejected(Rejection::Halted),
-                Standing::Handed => Outcome::Unknown,
+            let outcome = match admitted.stage {
+                Stage::Waiting | Stage::Read => Outcome::Rejected(Rejection::Halted),
+                Stage::Handed => Outcome::Unknown,
             };
             if let Asker::Here(request) = admitted.asker {
                 self.report_outcome(request, outcome);

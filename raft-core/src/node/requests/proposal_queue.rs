@@ -11,7 +11,7 @@ use core::hash::{Hash, Hasher};
 
 use serde::{Deserialize, Serialize};
 
-use crate::types::{EntryId, Index, Term};
+use crate::primitives::{EntryId, Index, Term};
 
 /// The outcome of a proposal.
 #[derive(Clone, Copy, Debug, Hash, PartialEq, Eq)]

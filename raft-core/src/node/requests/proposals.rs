@@ -7,14 +7,14 @@ use bytes::Bytes;
 
 use crate::action::{Outcome, Quota, Rejection};
 use crate::entry::{OVERHEAD_BYTES, Payload};
+use crate::log::raft_log::RaftLog;
 use crate::node::Node;
-use crate::node::parts::proposal_queue::{Decided, ProposalQueue};
-use crate::node::parts::raft_log::RaftLog;
+use crate::node::requests::proposal_queue::{Decided, ProposalQueue};
 use crate::options::Options;
-use crate::types::{EntryId, RequestId, Term, Time};
+use crate::primitives::{EntryId, RequestId, Term, Time};
 
 use super::outgoing::Unsent;
-use super::table::Standing;
+use super::table::Stage;
 
 /// Proposals of this node with a known log position, by that position, with their deadlines.
 pub(in crate::node) type Appended = ProposalQueue<(RequestId, Time)>;
@@ -69,7 +69,7 @@ impl Node {
             self.cold.outgoing.has_proposals() || (self.role.hands_over() && !self.disk.is_full());
         if self.role.is_leader() && !waits {
             self.append_proposal(request, command, self.now + self.options.request_timeout);
-        } else if let Some(ticket) = self.admit(request, Standing::Waiting) {
+        } else if let Some(ticket) = self.admit(request, Stage::Waiting) {
             self.cold
                 .make_mut()
                 .outgoing

@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
 
-use crate::types::{Index, Round};
+use crate::primitives::{Index, Round};
 
 /// Reads that wait for the next round, and rounds that wait for a majority.
 #[derive(Clone, Debug, Hash, Serialize, Deserialize)]

@@ -10,13 +10,13 @@ use crate::action::{Outcome, Refusal};
 use crate::event::Consistency;
 use crate::message::{Body, Envelope, Session};
 use crate::node::Node;
-use crate::node::parts::leader_view::{LeaderView, is_majority};
-use crate::node::parts::read_queue::ReadQueue;
-use crate::types::{Index, Member, RequestId};
+use crate::node::peers::{LeaderView, is_majority};
+use crate::node::requests::read_queue::ReadQueue;
+use crate::primitives::{Index, Member, RequestId};
 
+use super::leader_wait::Route;
 use super::outgoing::{Kind, Sent};
-use super::table::{Asker, Standing, Ticket};
-use super::vacancy::Route;
+use super::table::{Asker, Stage, Ticket};
 
 impl LeaderView<'_> {
     /// Returns whether a request that `sender` has made in this term confirms its own reads.
@@ -32,7 +32,7 @@ impl LeaderView<'_> {
 
 impl Node {
     pub(in crate::node) fn on_read(&mut self, request: RequestId, consistency: Consistency) {
-        let Some(ticket) = self.admit(request, Standing::Read) else {
+        let Some(ticket) = self.admit(request, Stage::Read) else {
             return;
         };
         if self
@@ -177,7 +177,7 @@ impl Node {
             return;
         }
         let leads = is_current && self.role.is_leader();
-        let admitted = leads.then(|| self.admit_from(envelope, Standing::Read));
+        let admitted = leads.then(|| self.admit_from(envelope, Stage::Read));
         if let Some(ticket) = admitted.flatten()
             && let Some(leader) = self.role.as_leader_mut()
         {

@@ -11,8 +11,8 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::node::parts::reserved::Sequence;
-use crate::types::{Index, Member, Term};
+use crate::codec::session::Sequence;
+use crate::primitives::{Index, Member, Term};
 
 use super::outgoing::{Kind, Outgoing, Sent, bytes_of};
 

@@ -8,9 +8,9 @@ use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
 
+use crate::codec::session::ForwardExchange;
 use crate::message::{ForwardOutcome, Session};
-use crate::node::parts::reserved::ForwardSession;
-use crate::types::Index;
+use crate::primitives::Index;
 
 /// The capacity in replies that stays after a burst.
 const CAPACITY_KEPT: usize = 64;
@@ -80,7 +80,7 @@ impl Replies {
         outcomes: &[ForwardOutcome],
         outcomes_max: usize,
     ) {
-        let sequence = ForwardSession::decode(session).sequence;
+        let sequence = ForwardExchange::decode(session).sequence;
         let wanted = sequence.and_then(|sequence| sequence.bound).unwrap_or(0);
         self.outcomes += outcomes.len();
         while let Some((oldest, dropped)) = self.sent.front()

@@ -1,14 +1,14 @@
 //! The age of the applied state, which stale reads report and limit.
 //!
-//! Read first: `parts/freshness.rs`.
+//! Read first: `requests/freshness.rs`.
 //!
 //! Invariant: a leader counts only from times at which a majority still followed it.
 
 use serde::{Deserialize, Serialize};
 
+use crate::log::raft_log::RaftLog;
 use crate::node::Node;
-use crate::node::parts::raft_log::RaftLog;
-use crate::types::{Index, Round, Span, Time};
+use crate::primitives::{Index, Round, Span, Time};
 
 /// The end of a leader's log at an earlier round, until a later entry is committed.
 #[derive(Clone, Copy, Debug, Default, Hash, Serialize, Deserialize)]

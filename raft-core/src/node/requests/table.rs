@@ -10,7 +10,7 @@ use core::hash::{Hash, Hasher};
 use serde::{Deserialize, Serialize};
 
 use crate::message::Session;
-use crate::types::{Member, NodeId, RequestId, Time};
+use crate::primitives::{Member, NodeId, RequestId, Time};
 
 /// Handle of an admitted request until it has an outcome.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -47,7 +47,7 @@ pub(in crate::node) enum Asker {
 
 /// Progress of a request, which decides its outcome if it expires.
 #[derive(Clone, Copy, Debug, Hash, PartialEq, Eq, Serialize, Deserialize)]
-pub(in crate::node) enum Standing {
+pub(in crate::node) enum Stage {
     /// No leader has received it, so it never takes effect.
     Waiting,
     /// A leader may have received it, so it may have taken effect or may still do so.
@@ -59,7 +59,7 @@ pub(in crate::node) enum Standing {
 #[derive(Clone, Debug, Hash, Serialize, Deserialize)]
 pub(super) struct Admitted {
     pub(super) asker: Asker,
-    pub(super) standing: Standing,
+    pub(super) stage: Stage,
     pub(super) deadline: Time,
 }
 
@@ -156,16 +156,16 @@ impl Table {
                 return None;
             };
             let (asker, asked) = **exchange;
-            let is_same = request.standing == Standing::Handed
+            let is_same = request.stage == Stage::Handed
                 && asker == member
                 && (asked.term, asked.counter) == (session.term, session.counter);
             is_same.then_some(asked)
         })
     }
 
-    pub(super) fn set_standing(&mut self, ticket: Ticket, standing: Standing) {
+    pub(super) fn set_stage(&mut self, ticket: Ticket, stage: Stage) {
         if let Some(admitted) = self.get_mut(ticket) {
-            admitted.standing = standing;
+            admitted.stage = stage;
         }
     }
 
@@ -187,7 +187,7 @@ impl Table {
         self.first + self.admitted.len() as u64
     }
 
-    pub(super) fn admit(&mut self, asker: Asker, standing: Standing, deadline: Time) -> Ticket {
+    pub(super) fn admit(&mut self, asker: Asker, stage: Stage, deadline: Time) -> Ticket {
         let name = match &asker {
             Asker::Here(request) => {
                 self.own += 1;
@@ -202,7 +202,7 @@ impl Table {
         let number = self.end();
         self.admitted.push_back(Some(Admitted {
             asker,
-            standing,
+            stage,
             deadline,
         }));
         Ticket { name, number }
@@ -289,10 +289,10 @@ impl Table {
     }
 
     /// Removes and returns the next expired request.
-    pub(super) fn expired(&mut self, now: Time) -> Option<(Asker, Standing)> {
+    pub(super) fn expired(&mut self, now: Time) -> Option<(Asker, Stage)> {
         let (_, number) = self.next_admitted().filter(|(next, _)| *next <= now)?;
         let expired = self.close(Ticket { name: 0, number })?;
-        Some((expired.asker, expired.standing))
+        Some((expired.asker, expired.stage))
     }
 }
 

@@ -7,6 +7,8 @@ use core::hash::{Hash, Hasher};
 use serde::{Deserialize, Serialize};
 
 use crate::action::HaltReason;
+use crate::collections::VecMap;
+use crate::collections::lazy_box::{Initial, LazyBox};
 use crate::node::health::own_health::OwnHealth;
 use crate::node::health::readiness::OpenQuestion;
 use crate::node::membership::departures::ReportedRemoval;
@@ -14,21 +16,19 @@ use crate::node::membership::guards::Guarded;
 use crate::node::membership::identity::{Emptying, Solo};
 use crate::node::membership::joining::Joining;
 use crate::node::membership::upgrade::Upgrade;
-use crate::node::parts::lazy_box::{Initial, LazyBox};
-use crate::node::parts::proposal_queue::ProposalQueue;
-use crate::node::parts::vote_wait::VoteWait;
+use crate::node::peers::VoteWait;
 use crate::node::reports::status::ReportedRole;
 use crate::node::requests::incoming::Incoming;
+use crate::node::requests::leader_wait::LeaderWait;
 use crate::node::requests::numbers::Numbers;
 use crate::node::requests::outgoing::Outgoing;
+use crate::node::requests::proposal_queue::ProposalQueue;
 use crate::node::requests::table::Table;
-use crate::node::requests::vacancy::Vacancy;
 use crate::node::storage::full_disks::FullDisk;
 use crate::node::storage::restores::Restores;
 use crate::node::storage::rollback::Rollback;
 use crate::node::{LogRead, Node, Role};
-use crate::types::collections::VecMap;
-use crate::types::{Boot, ReadTicket, Time};
+use crate::primitives::{Boot, ReadTicket, Time};
 
 /// Rarely used state, boxed to keep idle nodes small.
 #[derive(Clone, Debug, Hash, Serialize, Deserialize)]
@@ -39,7 +39,7 @@ pub(in crate::node) struct ColdState {
     pub(in crate::node) table: Table,
     /// Requests that wait for a leader, and messages to one that have no reply yet.
     pub(in crate::node) outgoing: Outgoing,
-    pub(in crate::node) vacancy: Vacancy,
+    pub(in crate::node) leader_wait: LeaderWait,
     pub(in crate::node) vote_wait: LazyBox<VoteWait>,
     /// Pending reads of the log on disk, for a peer or for `Apply`.
     pub(in crate::node) log_reads: VecMap<ReadTicket, LogRead>,
@@ -74,7 +74,7 @@ impl ColdState {
             reported_role: None,
             table: Table::new(),
             outgoing: Outgoing::new(),
-            vacancy: Vacancy::NONE,
+            leader_wait: LeaderWait::NONE,
             vote_wait: LazyBox::new(),
             log_reads: VecMap::new(),
             reading: None,
@@ -106,13 +106,13 @@ impl ColdState {
 
     /// Returns the next time at which this state needs a tick.
     pub(in crate::node) fn next_deadline(&self, now: Time, leads: bool) -> Option<Time> {
-        // Requests that are still queued after the vacancy wait for a drain, not for a leader.
+        // Once `leader_wait` has ended, queued requests wait for a drain, not for a leader.
         let awaits_leader = !leads && self.outgoing.has_unsent();
         let deadlines = [
             self.full_disk.next_report(),
             self.table.next_deadline(),
             self.outgoing.next_deadline(),
-            self.vacancy.deadline(now).filter(|_| awaits_leader),
+            self.leader_wait.deadline(now).filter(|_| awaits_leader),
         ];
         deadlines.into_iter().flatten().min()
     }
@@ -124,7 +124,7 @@ impl ColdState {
             table,
             // Each of its requests is open in `table`, or needs no outcome any more.
             outgoing: _,
-            vacancy,
+            leader_wait,
             // Its content is not hashed, so only `free_boxes` looks at it.
             vote_wait: _,
             log_reads,
@@ -146,7 +146,7 @@ impl ColdState {
         } = self;
         reported_role.is_none()
             && table.is_empty()
-            && vacancy.is_over(now)
+            && leader_wait.is_over(now)
             && log_reads.is_empty()
             && restores.pending().is_none()
             && *joining == Joining::NONE

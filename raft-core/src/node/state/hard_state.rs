@@ -9,8 +9,8 @@ use core::ops::Deref;
 
 use serde::{Deserialize, Serialize};
 
-use crate::node::parts::pending_writes::Persistence;
-use crate::types::{HardState, Index, Member, Span, Term};
+use crate::node::storage::pending_writes::Persistence;
+use crate::primitives::{HardState, Index, Member, Span, Term};
 
 /// The hard state of a node, durable or not.
 #[derive(Clone, Debug, Hash, Serialize, Deserialize)]

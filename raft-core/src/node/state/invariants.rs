@@ -1,7 +1,7 @@
 //! Checks of the state changes that an event causes, enabled by `Options::check_invariants`.
 
 use crate::node::{Node, Role};
-use crate::types::{HardState, Index};
+use crate::primitives::{HardState, Index};
 
 /// State before an event, which the state after it is compared with.
 #[derive(Clone, Copy, Debug, Hash)]

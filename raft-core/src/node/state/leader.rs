@@ -7,6 +7,8 @@ use alloc::boxed::Box;
 
 use serde::{Deserialize, Serialize};
 
+use crate::collections::lazy_box::LazyBox;
+use crate::log::raft_log::RaftLog;
 use crate::node::health::disk_lag::DiskLag;
 use crate::node::health::obstacles::Obstacles;
 use crate::node::health::successors::Successors;
@@ -14,20 +16,14 @@ use crate::node::health::transfer::{Leaving, Transfer};
 use crate::node::hosting::heartbeats::HeartbeatSchedule;
 use crate::node::membership::changes::Change;
 use crate::node::membership::departures::Departures;
-use crate::node::parts::by_member::ByMember;
-use crate::node::parts::lazy_box::LazyBox;
-use crate::node::parts::leader_view::HeartbeatCommits;
-use crate::node::parts::lease_promise::Rounds;
-use crate::node::parts::progress::Progress;
-use crate::node::parts::raft_log::RaftLog;
-use crate::node::parts::read_queue::ReadQueue;
-use crate::node::parts::spare_envelopes::SpareEnvelopes;
-use crate::node::parts::vote_wait::Stretch;
+use crate::node::messages::spare_envelopes::SpareEnvelopes;
+use crate::node::peers::{ByMember, HeartbeatCommits, Progress, Rounds, Stretch};
 use crate::node::requests::incoming::HeldForwards;
+use crate::node::requests::read_queue::ReadQueue;
 use crate::node::requests::staleness::LogAtRound;
 use crate::node::requests::table::Ticket;
 use crate::node::storage::boots::BootWatch;
-use crate::types::{Index, Round, Span, Time};
+use crate::primitives::{Index, Round, Span, Time};
 
 /// State that only a leader has.
 #[derive(Clone, Debug, Default, Hash, Serialize, Deserialize)]

@@ -1,6 +1,6 @@
 //! All changes of a node's log, of its commit index, and of the configurations in its entries.
 //!
-//! Read first: `parts/raft_log.rs`, which has the queries.
+//! Read first: `log/raft_log.rs`, which has the queries.
 //!
 //! The commit index begins at its stored value (`CurrentLog::restored`), and rises in `commit_to`
 //! and `CurrentLog::install`.
@@ -15,11 +15,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::entry::{Entry, Payload};
 use crate::log::Log;
+use crate::log::raft_log::RaftLog;
 use crate::membership::configuration::Configurations;
 use crate::node::Node;
-use crate::node::parts::raft_log::RaftLog;
+use crate::primitives::Index;
 use crate::snapshot::SnapshotMeta;
-use crate::types::Index;
 
 /// The log of a node.
 #[derive(Clone, Debug, Hash, Serialize, Deserialize)]

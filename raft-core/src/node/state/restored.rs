@@ -10,8 +10,8 @@ use crate::entry::{Entry, Payload};
 use crate::error::RestoreError;
 use crate::log::TermRuns;
 use crate::membership::configuration::{Configuration, Configurations};
+use crate::primitives::{Boot, ClusterId, EntryId, HardState, Identity, Index};
 use crate::snapshot::SnapshotMeta;
-use crate::types::{Boot, ClusterId, EntryId, HardState, Identity, Index};
 
 /// Contents of a store from which a node starts. All of it is durable.
 #[derive(Clone, Debug, Hash)]

@@ -17,11 +17,11 @@ use crate::node::election::Campaign;
 use crate::node::follower::Follower;
 use crate::node::membership::changes::Change;
 use crate::node::membership::upgrade::Survey;
-use crate::node::parts::progress::Progress;
-use crate::node::parts::spare_envelopes::SpareEnvelopes;
+use crate::node::messages::spare_envelopes::SpareEnvelopes;
+use crate::node::peers::Progress;
 use crate::node::requests::incoming::Incoming;
 use crate::node::{LeaderChangeReason, LogReader, Node, Role};
-use crate::types::{Index, Member, Term, Time};
+use crate::primitives::{Index, Member, Term, Time};
 
 use super::leader::Leader;
 

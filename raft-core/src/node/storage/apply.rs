@@ -14,7 +14,7 @@ use crate::action::{Action, HaltReason, ReadLog};
 use crate::entry::Entry;
 use crate::event::LogReadOutcome;
 use crate::node::{LogRead, LogReader, Node};
-use crate::types::{EntryId, Index, Member, ReadTicket};
+use crate::primitives::{EntryId, Index, Member, ReadTicket};
 
 /// Progress of the state machine.
 #[derive(Clone, Copy, Debug, Default, Hash, Serialize, Deserialize)]

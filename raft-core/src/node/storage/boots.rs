@@ -6,10 +6,8 @@
 use serde::{Deserialize, Serialize};
 
 use crate::message::{Body, Envelope};
-use crate::node::parts::by_member::ByMember;
-use crate::node::parts::lease_promise::Rounds;
-use crate::node::parts::progress::Progress;
-use crate::types::{Round, Term};
+use crate::node::peers::{ByMember, Progress, Rounds};
+use crate::primitives::{Round, Term};
 
 /// A leader's means to tell a member that was rolled back from its late messages.
 #[derive(Clone, Debug, Default, Hash, Serialize, Deserialize)]

@@ -9,10 +9,9 @@ use serde::{Deserialize, Serialize};
 use crate::entry::OVERHEAD_BYTES;
 use crate::log::Log;
 use crate::message::DiskHealth;
-use crate::node::parts::leader_view::LeaderView;
-use crate::node::parts::progress::ProgressState;
+use crate::node::peers::{LeaderView, ProgressState};
 use crate::options::Options;
-use crate::types::Index;
+use crate::primitives::Index;
 
 /// Election timeouts of silence after which compaction does not wait for a peer.
 const SILENT_TIMEOUTS: u64 = 4;

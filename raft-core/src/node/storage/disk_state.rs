@@ -6,9 +6,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::log::Log;
 use crate::message::DiskHealth;
-use crate::node::parts::pending_writes::Persistence;
+use crate::node::storage::pending_writes::Persistence;
 use crate::options::Options;
-use crate::types::Time;
+use crate::primitives::Time;
 
 #[derive(Clone, Copy, Debug, Default, Hash, Serialize, Deserialize)]
 pub(in crate::node) struct DiskState {

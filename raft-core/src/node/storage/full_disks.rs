@@ -17,12 +17,11 @@
 use serde::{Deserialize, Serialize};
 
 use crate::entry::Entry;
+use crate::log::raft_log::RaftLog;
 use crate::message::DiskHealth;
-use crate::node::parts::leader_view::{LeaderView, is_majority};
-use crate::node::parts::pending_writes::Persistence;
-use crate::node::parts::progress::Progress;
-use crate::node::parts::raft_log::RaftLog;
-use crate::types::{EntryId, Index, Span, Term, Time};
+use crate::node::peers::{LeaderView, Progress, is_majority};
+use crate::node::storage::pending_writes::Persistence;
+use crate::primitives::{EntryId, Index, Span, Term, Time};
 
 /// The state of a node while its own disk is full.
 #[derive(Clone, Debug, Hash, PartialEq, Eq, Serialize, Deserialize)]

@@ -11,7 +11,7 @@
 //!
 //! Invariant: no other module knows how these values encode a loss.
 
-use crate::types::{EntryId, HardState, Index, Member, StorageId, Term};
+use crate::primitives::{EntryId, HardState, Index, Member, StorageId, Term};
 
 /// Marks the store in a vote that stands for a loss. The ids of real stores are random.
 const LOSS_IN_VOTE: u64 = u64::from_le_bytes(*b"lossterm");

@@ -16,6 +16,7 @@ pub(super) mod disk_state;
 pub(super) mod full_disks;
 mod loss_mark;
 mod offers;
+pub(super) mod pending_writes;
 mod persist;
 mod recovery;
 pub(super) mod restores;

@@ -7,9 +7,8 @@
 use alloc::vec::Vec;
 
 use crate::message::DiskHealth;
-use crate::node::parts::leader_view::LeaderView;
-use crate::node::parts::progress::{Progress, ProgressState};
-use crate::types::{EntryId, Index, Member};
+use crate::node::peers::{LeaderView, Progress, ProgressState};
+use crate::primitives::{EntryId, Index, Member};
 
 /// An offer to send now.
 #[derive(Clone, Copy, Debug)]

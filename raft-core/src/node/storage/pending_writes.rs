@@ -12,11 +12,11 @@ use core::hash::{Hash, Hasher};
 
 use serde::{Deserialize, Serialize};
 
+use crate::collections::short_queue::ShortQueue;
 use crate::membership::hashing::unordered;
 use crate::message::Envelope;
-use crate::node::parts::short_queue::ShortQueue;
+use crate::primitives::{EntryId, Identity, Index, PersistId, StorageId, Time};
 use crate::snapshot::{SnapshotMark, SnapshotMeta};
-use crate::types::{EntryId, Identity, Index, PersistId, StorageId, Time};
 
 /// The node's view of the log lane.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -466,7 +466,14 @@ mod tests {
     const STORE: StorageId = StorageId(1);
 
     fn vote() -> Box<Envelope> {
-        from_node_2(1, Session::default(), Body::VoteReply { granted: true })
+        from_node_2(
+            1,
+            Session::default(),
+            Body::VoteReply {
+                granted: true,
+                versions: None,
+            },
+        )
     }
 
     #[test]

@@ -10,7 +10,7 @@ use crate::action::{Action, Persist};
 use crate::entry::{Entry, Payload};
 use crate::message::{Body, DiskHealth, Session};
 use crate::node::Node;
-use crate::types::{Boot, Index, Member, PersistId, StorageId};
+use crate::primitives::{Boot, Index, Member, PersistId, StorageId};
 
 impl Node {
     pub(in crate::node) fn on_persisted(&mut self, store: StorageId, boot: Boot, id: PersistId) {

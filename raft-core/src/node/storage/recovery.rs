@@ -5,8 +5,8 @@
 use crate::action::{Action, Alert, Refusal};
 use crate::message::Envelope;
 use crate::node::Node;
-use crate::node::parts::number_limits::NUMBER_MAX;
-use crate::types::{Boot, EntryId, Index, Member};
+use crate::node::messages::number_limits::NUMBER_MAX;
+use crate::primitives::{Boot, EntryId, Index, Member};
 
 use super::boots::may_follow_rollback;
 use super::rollback::{self, Recovery, Rollback, ShownLoss};

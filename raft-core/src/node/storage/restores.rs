@@ -6,8 +6,8 @@ use alloc::boxed::Box;
 
 use serde::{Deserialize, Serialize};
 
+use crate::primitives::{EntryId, Index};
 use crate::snapshot::SnapshotMeta;
-use crate::types::{EntryId, Index};
 
 #[derive(Clone, Debug, Hash, Serialize, Deserialize)]
 pub(in crate::node) struct Restores {

@@ -12,9 +12,9 @@
 use serde::{Deserialize, Serialize};
 
 use crate::action::Alert;
-use crate::node::parts::progress::Progress;
-use crate::node::parts::raft_log::RaftLog;
-use crate::types::{EntryId, HardState, Index, Member, Term};
+use crate::log::raft_log::RaftLog;
+use crate::node::peers::Progress;
+use crate::primitives::{EntryId, HardState, Index, Member, Term};
 
 use super::loss_mark::LossMark;
 

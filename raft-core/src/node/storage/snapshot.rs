@@ -9,14 +9,14 @@
 //! replaces log and membership as a whole (S60).
 
 use crate::action::{Action, CompactLog, HaltReason, Refusal};
+use crate::log::raft_log::RaftLog;
 use crate::message::{Body, Envelope};
-use crate::node::parts::number_limits::leaps;
-use crate::node::parts::progress::ProgressState;
-use crate::node::parts::raft_log::RaftLog;
+use crate::node::messages::number_limits::leaps;
+use crate::node::peers::ProgressState;
 use crate::node::reports::leader_change::LeaderChangeReason;
 use crate::node::{Node, Role};
+use crate::primitives::{EntryId, Index, Member, SnapshotTicket, Time};
 use crate::snapshot::SnapshotMeta;
-use crate::types::{EntryId, Index, Member, SnapshotTicket, Time};
 
 use super::offers::{self, DueOffer};
 use super::snapshot_state::Snapshots;

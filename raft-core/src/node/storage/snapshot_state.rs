@@ -3,8 +3,8 @@
 use serde::{Deserialize, Serialize};
 
 use crate::action::{Action, Alert};
-use crate::node::parts::lazy_box::Initial;
-use crate::types::{EntryId, Member, NodeId, SnapshotTicket, Span, Time};
+use crate::collections::lazy_box::Initial;
+use crate::primitives::{EntryId, Member, NodeId, SnapshotTicket, Span, Time};
 
 use super::compaction::Compaction;
 

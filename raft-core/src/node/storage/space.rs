@@ -6,8 +6,7 @@ use crate::action::Action;
 use crate::entry::Entry;
 use crate::message::{Body, DiskHealth, Session};
 use crate::node::Node;
-use crate::node::parts::reserved::DiskReport;
-use crate::types::{EntryId, Member};
+use crate::primitives::{EntryId, Member, Term};
 
 use super::full_disks::{UnstoredEntries, voters_lack_space};
 
@@ -85,14 +84,16 @@ impl Node {
             receivers.remove(&leader);
         }
         for receiver in receivers {
-            let mut envelope = self.envelope(receiver, Session::default(), Body::StaleTerm);
-            DiskReport(disk).encode(&mut envelope);
+            let mut envelope =
+                self.envelope(receiver, Session::default(), Body::DiskReport { disk });
+            // The report must not change the receiver's term.
+            envelope.term = Term(0);
             self.outbox.push(Action::Send(envelope));
         }
     }
 
     #[cold]
-    pub(in crate::node) fn on_disk_report(&mut self, from: Member, DiskReport(disk): DiskReport) {
+    pub(in crate::node) fn on_disk_report(&mut self, from: Member, disk: DiskHealth) {
         // Only members are recorded, so that memory stays bounded.
         let is_full = disk == DiskHealth::Full && self.log.configuration().contains(from);
         let diagnostics = self.diagnostics.make_mut();

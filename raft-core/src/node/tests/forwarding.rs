@@ -4,7 +4,7 @@ use alloc::vec;
 
 use super::*;
 use crate::node::state::leader::Leader;
-use crate::types::{Index, Span, Time};
+use crate::primitives::{Index, Span, Time};
 
 fn held() -> Held {
     Held {

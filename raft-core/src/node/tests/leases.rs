@@ -9,7 +9,7 @@ use crate::event::{Consistency, Event, Input};
 use crate::message::{AppendOutcome, Body, DiskHealth, Session};
 use crate::node::tests::{first_of, from_node_2, heartbeat, identity, session_of};
 use crate::options::Options;
-use crate::types::{Index, RequestId, Term};
+use crate::primitives::{Index, RequestId, Term};
 
 const PROMISE: Span = Span(200);
 
@@ -66,8 +66,22 @@ impl Subject {
         let mut subject = Self::new();
         let granted = true;
         let asked = subject.step(Input::Campaign);
-        let asked = subject.receive(0, sent(&asked)[0].session, Body::PreVoteReply { granted });
-        subject.receive(1, sent(&asked)[0].session, Body::VoteReply { granted });
+        let asked = subject.receive(
+            0,
+            sent(&asked)[0].session,
+            Body::PreVoteReply {
+                granted,
+                versions: None,
+            },
+        );
+        subject.receive(
+            1,
+            sent(&asked)[0].session,
+            Body::VoteReply {
+                granted,
+                versions: None,
+            },
+        );
         subject.matched(1);
         assert_eq!(subject.node.status().role, RoleKind::Leader);
         subject

@@ -11,8 +11,10 @@ use crate::log::TermRuns;
 use crate::membership::configuration::Configuration;
 use crate::message::{Body, Envelope, Session};
 use crate::node::state::invariants::StateBefore;
+use crate::primitives::{
+    ClusterId, EntryId, GroupId, HardState, RequestId, Round, StorageId, Term,
+};
 use crate::snapshot::SnapshotMeta;
-use crate::types::{ClusterId, EntryId, GroupId, HardState, RequestId, Round, StorageId, Term};
 
 const NOW: Time = Time(1_000);
 

@@ -3,10 +3,10 @@
 use alloc::vec::Vec;
 
 use super::*;
+use crate::node::requests::leader_wait::LeaderWait;
 use crate::node::requests::outgoing::Kind;
-use crate::node::requests::vacancy::Vacancy;
 use crate::node::tests::node;
-use crate::types::Span;
+use crate::primitives::Span;
 
 impl Ticket {
     pub(crate) const fn of(number: u64) -> Self {
@@ -37,7 +37,7 @@ properties! {
                     last += 1;
                     let deadline = Time(now.0 + 20);
                     let asker = Asker::Here(RequestId(last));
-                    list.push((table.admit(asker, Standing::Handed, deadline), deadline));
+                    list.push((table.admit(asker, Stage::Handed, deadline), deadline));
                 }
                 2 if !list.is_empty() => {
                     let (ticket, _) = list.remove(position);
@@ -78,7 +78,7 @@ fn only_pending_requests_are_hashed() {
         let mut table = Table::new();
         let admit = |request: &u64| {
             let asker = Asker::Here(RequestId(*request));
-            table.admit(asker, Standing::Handed, Time(20))
+            table.admit(asker, Stage::Handed, Time(20))
         };
         let tickets: Vec<Ticket> = requests.iter().map(admit).collect();
         for earlier in &tickets[..tickets.len() - 1] {
@@ -104,12 +104,12 @@ fn a_wait_for_a_leader_is_hashed_until_it_is_over() {
         (Span(0), Some(Kind::Reads), false),
         (Span(0), None, true),
     ] {
-        let mut vacancy = Vacancy::NONE;
+        let mut leader_wait = LeaderWait::NONE;
         match returned {
-            Some(kind) => vacancy.hold_back(kind, now, timeout),
-            None => vacancy.begin(now, timeout),
+            Some(kind) => leader_wait.hold_back(kind, now, timeout),
+            None => leader_wait.begin(now, timeout),
         }
-        node.cold.make_mut().vacancy = vacancy;
+        node.cold.make_mut().leader_wait = leader_wait;
         assert_eq!(hash_of(&node) == without, is_over);
     }
 }

@@ -17,9 +17,9 @@ use super::Client;
 use super::links::{Host, NamedPort};
 use super::servers::is_loopback;
 use crate::NodeId;
+use crate::collections::map_of;
 use crate::remote::format::calls::{take, take_connectivity};
 use crate::remote::link_id::LinkId;
-use crate::types::collections::map_of;
 
 impl Client {
     /// Handles the message that a host sends unasked: the list of ports, and the report of its links.

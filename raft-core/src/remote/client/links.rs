@@ -18,7 +18,7 @@ use super::error::{Cause, Failed};
 use super::interface::{ClientOutput, LinkError};
 use super::link::Link;
 use super::polls::NO_CHECKSUM;
-use super::ranking::Standing;
+use super::ranking::Reachability;
 use super::servers::Reach;
 use super::{Client, group_of};
 use crate::remote::format::calls::MemberList;
@@ -51,7 +51,7 @@ pub(super) struct Host {
     pub(super) is_silent: bool,
     /// Its last report of its links, while the shared link lasts.
     pub(super) connectivity: Option<Connectivity>,
-    pub(super) standing: Standing,
+    pub(super) reachability: Reachability,
     /// The number of hosts that it misses, as reported, or as estimated from the reports of others.
     pub(super) missed: usize,
 }

@@ -6,7 +6,7 @@
 //! Invariant: no pause is lengthened beyond the time for which its own request has been failing. So a short failure of one group
 //! stays short, however many others are down.
 
-use crate::types::collections::IdMap;
+use crate::collections::IdMap;
 use crate::{RequestId, Span, Time};
 
 /// The longest pause grows by this time for each failing request. So all together make one to two thousand rounds a second.

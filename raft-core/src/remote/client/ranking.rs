@@ -23,7 +23,7 @@ const DETOUR_FACTOR: u64 = 2;
 
 /// How likely a host is to serve a request, the best first.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Standing {
+pub(super) enum Reachability {
     #[default]
     Good,
     /// It says that it is cut off; or it has said nothing, and another host does not reach it.
@@ -46,7 +46,7 @@ pub(super) struct Route {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Rank {
     is_other_node: bool,
-    standing: Standing,
+    reachability: Reachability,
     /// For a call: the number of hosts that it misses, of the longest list that any host has.
     missed: usize,
 }
@@ -55,7 +55,7 @@ impl Route {
     pub(super) fn rank(self, host: &Host) -> Rank {
         Rank {
             is_other_node: self.node.is_some() && host.node() != self.node,
-            standing: host.standing,
+            reachability: host.reachability,
             missed: if self.is_call { host.missed } else { 0 },
         }
     }
@@ -76,10 +76,10 @@ impl Client {
     pub(super) fn choose_host(&mut self, key: Option<GroupId>) {
         let group = group_of(&mut self.groups, key);
         let present = &self.hosts[group.server];
-        let stays = match present.standing {
-            Standing::Good => true,
-            Standing::Doubtful => group.has_reply,
-            Standing::Silent => false,
+        let stays = match present.reachability {
+            Reachability::Good => true,
+            Reachability::Doubtful => group.has_reply,
+            Reachability::Silent => false,
         };
         if present.is_forgotten || !stays {
             group.server = Route::default().best(&self.hosts, group.server);
@@ -106,7 +106,7 @@ impl Client {
         };
         let own = &self.hosts[index];
         self.hosts.iter().any(|other| {
-            let counts = other.connectivity.is_some() || own.standing != Standing::Good;
+            let counts = other.connectivity.is_some() || own.reachability != Reachability::Good;
             counts && !other.is_forgotten && route.rank(other) < route.rank(own)
         })
     }
@@ -183,7 +183,7 @@ impl Client {
         }
     }
 
-    /// Updates the standing of all hosts, after news of any.
+    /// Updates the reachability of all hosts, after news of any.
     pub(super) fn rate_hosts(&mut self) {
         let reports = self
             .hosts
@@ -217,12 +217,12 @@ impl Client {
                 Some(report) => report.is_cut_off(),
                 None => host.node().is_some_and(|node| suspects.contains(&node)),
             };
-            host.standing = if host.is_silent {
-                Standing::Silent
+            host.reachability = if host.is_silent {
+                Reachability::Silent
             } else if is_doubtful {
-                Standing::Doubtful
+                Reachability::Doubtful
             } else {
-                Standing::Good
+                Reachability::Good
             };
             host.missed = host.connectivity.as_ref().map_or(expected, missed);
         }
@@ -271,7 +271,7 @@ impl Client {
         self.dequeue(id);
         self.advance(id);
         // Most hosts may be dead. Probing all at once costs the patience only once.
-        if self.hosts[present].standing != Standing::Good {
+        if self.hosts[present].reachability != Reachability::Good {
             self.probe(key, |host| !host.is_silent);
         }
     }

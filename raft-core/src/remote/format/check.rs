@@ -1,6 +1,4 @@
 //! The properties of the format that hold for any bytes. Tests and the fuzz target `client_frames` use them.
-//!
-//! Its functions are `#[inline]`, so that other programs do not compile them.
 
 use alloc::vec::Vec;
 
@@ -20,8 +18,7 @@ const REQUEST_BYTES_MAX: u64 = 64;
 /// # Panics
 ///
 /// If the format violates this.
-#[inline]
-pub(crate) fn check_client_frames(bytes: &[u8], piece: usize) {
+pub fn check_client_frames(bytes: &[u8], piece: usize) {
     let hello = Hello {
         password: Bytes::new(),
         group: None,
@@ -64,7 +61,6 @@ pub(crate) fn check_client_frames(bytes: &[u8], piece: usize) {
 }
 
 /// Returns the messages that a server finds in a stream that arrives in pieces, and the reason to end it.
-#[inline]
 pub(super) fn read(stream: &[u8], piece: usize) -> (Vec<Received>, Option<Refusal>) {
     let mut intake = Intake::new(BytesMut::new(), REQUEST_BYTES_MAX);
     let mut messages = Vec::new();

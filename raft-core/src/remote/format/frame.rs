@@ -87,7 +87,7 @@ pub fn take_frame(buffer: &mut BytesMut, limit: u64) -> Result<Option<Bytes>, Fr
 }
 
 /// Returns a frame with the body that `put` appends.
-pub(crate) fn frame(put: impl FnOnce(&mut BytesMut)) -> BytesMut {
+pub fn frame(put: impl FnOnce(&mut BytesMut)) -> BytesMut {
     let mut frame = BytesMut::new();
     put_frame(&mut frame, put);
     frame

@@ -50,6 +50,7 @@
 //! cluster, and can make the server store no more than a hello.
 
 pub(super) mod calls;
+#[cfg(any(test, feature = "test-hooks"))]
 pub(super) mod check;
 pub(super) mod frame;
 pub(super) mod intake;

@@ -7,7 +7,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use quickcheck::{Arbitrary, Gen};
 
 use super::calls::{self, AdminRequest, Call, Joiner, MemberList, decode_events, encode_events};
-use super::check::read;
+use super::check::{check_client_frames, read};
 use super::frame::{FRAME_HEADER_BYTES, frame, take_frame};
 use super::intake::Received;
 use super::messages::*;
@@ -334,4 +334,12 @@ fn the_encoding_of_hellos_and_welcomes_is_stable() {
 fn requests_to_groups_do_not_nest() {
     let (_, request) = Request::decode(vec![6; 1 << 20].into()).unwrap();
     assert!(matches!(request, Request::InGroup(.., inner) if *inner == Request::Other(6)));
+}
+
+#[test]
+fn arbitrary_bytes_are_read_or_refused_within_the_limit() {
+    for seed in 0..500 {
+        let choices = &mut Gen::from_size_and_seed(1_500, seed);
+        check_client_frames(&Vec::<u8>::arbitrary(choices), 5);
+    }
 }

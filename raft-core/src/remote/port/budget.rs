@@ -16,7 +16,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt::Display;
 
-use crate::types::collections::sort_by_key;
+use crate::collections::sort_by_key;
 use crate::{Span, Time};
 
 /// The interval between checks while a client does not read.

@@ -2,7 +2,7 @@
 //!
 //! Invariant: a refusal ends by itself, and affects one group. The machine may lack an encoding for only some replies.
 
-use crate::types::collections::IdMap;
+use crate::collections::IdMap;
 use crate::{GroupId, Span, Time};
 
 /// The time after which commands are tried again.

@@ -32,10 +32,10 @@ use self::connection::{Connection, INPUT_BYTES, Stage};
 use self::encoding::Encoding;
 use self::interface::{Backend, PortInput, PortOptions, PortOutput};
 use self::polls::Topics;
+use crate::collections::IdMap;
 use crate::remote::format::calls::{encode, encode_connectivity};
 use crate::remote::format::messages::Refusal;
 use crate::remote::link_id::LinkId;
-use crate::types::collections::IdMap;
 use crate::{Connectivity, NodeId, Time};
 
 /// The number of connections beside those of clients, for strangers: these have not sent a valid hello, or were refused. The oldest of

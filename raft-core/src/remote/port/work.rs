@@ -21,7 +21,7 @@ use crate::replica::{
     CancelToken, Cancellable, Command, MachineFailure, Output, Position, Replica, Serial,
     SessionId, StateMachine, decode_reply,
 };
-use crate::{ClusterId, Consistency, GroupId, Outcome, RequestId, Span, Time};
+use crate::{ClusterId, Consistency, Event, GroupId, Input, Outcome, RequestId, Span, Time};
 
 /// Names a [`Work`] until the port has its [`Response`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -245,7 +245,14 @@ impl<Q> Work<Q> {
                 let token = Some(self.token);
                 return Ok(read.submit(at, request, Cancellable { query, token }, replica));
             }
-            Operation::Position => replica.read_index(at, request),
+            Operation::Position => {
+                let consistency = Consistency::Linearizable;
+                let input = Input::Read {
+                    request,
+                    consistency,
+                };
+                replica.handle(Event { at, input });
+            }
             Operation::Order(AdminRequest::Snapshot) => replica.snapshot(at, request),
             Operation::Order(_) => {
                 return Err(Response::failed(

@@ -11,8 +11,8 @@ use crate::action::{Outcome, Quota, Rejection};
 use crate::membership::change::{ChangeRefusal, MemberChange, MembershipChange};
 use crate::membership::configuration::Configuration;
 use crate::node::Status;
+use crate::primitives::{ClusterId, EntryId, Member, NodeId, RequestId, Span, Time};
 use crate::replica::RequestError;
-use crate::types::{ClusterId, EntryId, Member, NodeId, RequestId, Span, Time};
 
 use super::{Admin, AdminStep};
 

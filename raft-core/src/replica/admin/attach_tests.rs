@@ -4,7 +4,7 @@ use alloc::vec;
 
 use super::*;
 use crate::membership::change::tests::{learner, voter};
-use crate::types::StorageId;
+use crate::primitives::StorageId;
 
 const TIMEOUT: Span = Span(1_000);
 

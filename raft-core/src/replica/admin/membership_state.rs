@@ -1,13 +1,13 @@
 //! Whether a node is a member of a cluster, and whether it may leave it.
 
 use crate::node::Status;
-use crate::types::{ClusterId, EntryId, NodeId, Span, Time};
+use crate::primitives::{ClusterId, EntryId, NodeId, Span, Time};
 
 use super::Admin;
 
 /// The relation of a node to its cluster, as far as the node knows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Standing {
+pub enum MembershipState {
     /// The node is in its latest configuration, as a voter or a learner.
     Member,
     /// The node belongs to no cluster yet.
@@ -20,9 +20,9 @@ pub enum Standing {
     RemovedBy(EntryId),
 }
 
-impl Standing {
-    /// Returns the standing of a node. An attachment counts as abandoned after its leader was silent for `silence_max`;
-    /// the servers of `raft-threaded` take two minutes.
+impl MembershipState {
+    /// Returns the membership state of a node. An attachment counts as abandoned after its leader
+    /// was silent for `silence_max`; the servers of `raft-threaded` take two minutes.
     #[must_use]
     pub fn of(status: &Status<'_>, now: Time, silence_max: Span) -> Self {
         if status.identity.cluster == ClusterId::NONE {
@@ -80,7 +80,7 @@ impl Admin {
     /// was offline learns that from the others.
     pub fn check_reset(status: &Status<'_>) -> Result<(), LeaveRefusal> {
         // The time only tells the nodes apart that are no members.
-        let is_member = Standing::of(status, Time(0), Span(0)) == Standing::Member;
+        let is_member = MembershipState::of(status, Time(0), Span(0)) == MembershipState::Member;
         // The next leader may lack a removal that is not committed, and then need this vote to be elected at all.
         let may_be_needed = status.may_be_voter() && status.removed.is_none();
         if is_member || may_be_needed {
@@ -107,12 +107,12 @@ mod tests {
             let at = Time(0) + Span::from_millis(seconds * 1_000);
             let _ = node.step(Event { at, input });
             let status = node.status();
-            let standing = Standing::of(&status, at, Span::from_millis(120_000));
+            let standing = MembershipState::of(&status, at, Span::from_millis(120_000));
             (status.leader.is_some(), standing)
         };
         let heartbeat = heartbeat(Round(1), Index(9), Span(0));
-        assert_eq!(after(1, heartbeat), (true, Standing::Joining));
-        assert_eq!(after(10, Input::Tick), (false, Standing::Joining));
-        assert_eq!(after(200, Input::Tick), (false, Standing::Outside));
+        assert_eq!(after(1, heartbeat), (true, MembershipState::Joining));
+        assert_eq!(after(10, Input::Tick), (false, MembershipState::Joining));
+        assert_eq!(after(200, Input::Tick), (false, MembershipState::Outside));
     }
 }

@@ -4,20 +4,20 @@
 
 mod attach;
 pub(crate) mod formation;
+pub(crate) mod membership_state;
 mod move_member;
 mod replace;
-pub(crate) mod standing;
 pub(crate) mod troubles;
 
 use alloc::string::String;
 
 use crate::action::Outcome;
+use crate::collections::IdMap;
 use crate::membership::change::MembershipChange;
 use crate::membership::configuration::Configuration;
 use crate::node::Status;
 use crate::options::Options;
-use crate::types::collections::IdMap;
-use crate::types::{EntryId, Identity, RequestId, Span, Time};
+use crate::primitives::{EntryId, Identity, RequestId, Span, Time};
 
 use self::attach::Attachment;
 use self::move_member::AddressChange;

@@ -12,8 +12,8 @@ use alloc::string::String;
 use crate::action::Rejection;
 use crate::membership::change::{ChangeRefusal, MemberChange, MembershipChange};
 use crate::node::Status;
+use crate::primitives::{ClusterId, EntryId, Identity, Member, NodeId, RequestId, Time};
 use crate::replica::RequestError;
-use crate::types::{ClusterId, EntryId, Identity, Member, NodeId, RequestId, Time};
 
 use super::{Admin, AdminStep};
 

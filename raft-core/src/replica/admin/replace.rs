@@ -9,7 +9,7 @@ use alloc::vec::Vec;
 use crate::membership::change::{ChangeRefusal, MemberChange, MembershipChange};
 use crate::membership::configuration::Configuration;
 use crate::node::Status;
-use crate::types::{Member, NodeId};
+use crate::primitives::{Member, NodeId};
 
 use super::Admin;
 

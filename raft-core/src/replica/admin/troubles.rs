@@ -6,13 +6,13 @@
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
-use super::standing::Standing;
+use super::membership_state::MembershipState;
 use crate::action::{HaltReason, Lag, Rejection};
 use crate::message::DiskHealth;
-use crate::node::parts::progress::ProgressState;
+use crate::node::peers::ProgressState;
 use crate::node::{Status, is_loading};
+use crate::primitives::{Index, NodeId, Span, Time};
 use crate::replica::{Replica, StateMachine};
-use crate::types::{Index, NodeId, Span, Time};
 
 /// The election timeouts for which a follower waits for one entry before that is a trouble.
 const GAP_TIMEOUTS: u64 = 4;
@@ -32,7 +32,7 @@ pub enum HealthIssue {
     Halted(HaltReason),
     /// Its state [differs from that of the majority](Replica::is_wrong).
     WrongState,
-    /// A call of its state machine [does not return](Replica::is_hanging), or [its image](Replica::set_image_pause) writes nothing.
+    /// A call of its state machine [does not return](Replica::is_hanging), or [its image](crate::replica::ReplicaInput::ImagePaused) writes nothing.
     MachineHangs,
     /// Its writes wait for space.
     DiskFull,
@@ -46,9 +46,9 @@ pub enum HealthIssue {
     NoLeader,
     /// Its disk has lost acknowledged entries up to this index, which the leader has to send again.
     Recovering(Index),
-    /// It is [receiving a snapshot](Replica::receiving).
+    /// It is receiving a snapshot.
     ReceivingSnapshot,
-    /// The states of some members [differ](Replica::divergence).
+    /// The states of some members differ.
     StatesDiffer,
     /// An attempt to take a snapshot has failed, and none was taken or received since. Only the driver knows the cause.
     SnapshotsFail,
@@ -61,7 +61,7 @@ pub enum HealthIssue {
     /// It [cannot serve](crate::Status::can_serve) yet, because its state machine restores a
     /// snapshot or applies a backlog of entries.
     Loading,
-    /// An attempt to restore a snapshot has failed, and is [repeated](Replica::retry_restore). Only
+    /// An attempt to restore a snapshot has failed, and is repeated. Only
     /// the driver knows the cause.
     RestoreFails,
     /// It leads, and has no majority without voters whose answers have taken at least half an
@@ -80,7 +80,7 @@ pub enum HealthIssue {
 
 impl<S: StateMachine> Replica<S> {
     /// Returns all reasons why this replica needs attention, the most serious first. A driver adds what only it knows, such
-    /// as the state of its connections. `silence_max` is that of [`Standing::of`].
+    /// as the state of its connections. `silence_max` is that of [`MembershipState::of`].
     #[must_use]
     pub fn troubles(&self, now: Time, silence_max: Span) -> Vec<HealthIssue> {
         let status = self.status();
@@ -93,12 +93,12 @@ impl<S: StateMachine> Replica<S> {
             DiskHealth::Stalled => Some(HealthIssue::DiskStalled),
             DiskHealth::Healthy => None,
         };
-        let standing = match Standing::of(&status, now, silence_max) {
-            Standing::Waiting | Standing::Joining => Some(HealthIssue::Joining),
-            Standing::Outside | Standing::RemovedBy(_) => Some(HealthIssue::Removed),
-            Standing::Member if status.leader.is_none() => Some(HealthIssue::NoLeader),
-            Standing::Member if status.is_being_replaced() => Some(HealthIssue::Removed),
-            Standing::Member => None,
+        let membership = match MembershipState::of(&status, now, silence_max) {
+            MembershipState::Waiting | MembershipState::Joining => Some(HealthIssue::Joining),
+            MembershipState::Outside | MembershipState::RemovedBy(_) => Some(HealthIssue::Removed),
+            MembershipState::Member if status.leader.is_none() => Some(HealthIssue::NoLeader),
+            MembershipState::Member if status.is_being_replaced() => Some(HealthIssue::Removed),
+            MembershipState::Member => None,
         };
         let is_hanging = self.is_hanging() && !self.is_restoring_in_time();
         let loading = if self.snapshots.has_restore_failed() {
@@ -116,7 +116,7 @@ impl<S: StateMachine> Replica<S> {
             (is_hanging || self.image_hangs()).then_some(HealthIssue::MachineHangs),
             disk,
             loading,
-            standing,
+            membership,
             status.recovering.map(HealthIssue::Recovering),
             self.receiving().map(|_| HealthIssue::ReceivingSnapshot),
         ];
@@ -124,7 +124,7 @@ impl<S: StateMachine> Replica<S> {
         if troubles.is_empty() {
             troubles.extend(self.overdue_entry(now).map(HealthIssue::MissingEntry));
         }
-        if standing.is_none() && status.awaits_vote(now) {
+        if membership.is_none() && status.awaits_vote(now) {
             troubles.push(HealthIssue::NotVotingYet);
         }
         let wait = self.node.why_writes_wait();
@@ -150,10 +150,8 @@ impl<S: StateMachine> Replica<S> {
         troubles
     }
 
-    /// Returns why the state lacks entries that are known to be committed, if it does. Under load
-    /// that is usual for a moment, so use it only to explain a request that has waited too long.
-    #[must_use]
-    pub fn why_behind(&self) -> Option<Lag> {
+    /// Returns why the state lacks entries that are known to be committed, if it does.
+    pub(crate) fn why_behind(&self) -> Option<Lag> {
         let status = self.status();
         if self.snapshots.has_restore_failed() {
             Some(Lag::RestoreFails)

@@ -11,11 +11,11 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use crate::action::{Outcome, Rejection};
+use crate::collections::IdMap;
 use crate::error::RestoreError;
 use crate::membership::versions::Versions;
 use crate::node::{Node, Notice};
-use crate::types::collections::IdMap;
-use crate::types::{EntryId, Member, RequestId, Time};
+use crate::primitives::{EntryId, Member, RequestId, Time};
 
 use super::executor::Executor;
 use crate::replica::machine::panics::named;
@@ -85,20 +85,10 @@ impl<S: StateMachine> Replica<S> {
         self.node.agree(at, request, version);
     }
 
-    /// Returns the version of the commands on which the members have agreed, as of the last applied entry.
-    pub const fn agreed_version(&self) -> u32 {
-        self.agreed.versions.commands
-    }
-
     /// Returns the versions on which the members have agreed, as of the last applied entry. That of the records stays below
     /// the [known one](Replica::known_versions) if a member had an earlier release of this crate at the agreement.
     pub const fn agreed_versions(&self) -> Versions {
         self.agreed.versions
-    }
-
-    /// Returns whether this replica has [`Options::holds_versions`](crate::Options::holds_versions).
-    pub fn holds_versions(&self) -> bool {
-        self.options.holds_versions
     }
 
     /// Returns the latest versions that this program knows.
@@ -106,12 +96,8 @@ impl<S: StateMachine> Replica<S> {
         self.agreed.known
     }
 
-    /// Records which versions the program of a node knows that is to become a member: the result of its
-    /// [`Replica::known_versions`].
-    ///
-    /// If the state machine has versions, call this before each `Input::ChangeMembership` that adds a node.
-    /// Otherwise the change is refused, because that node might not be able to apply the log.
-    pub fn introduce(&mut self, member: Member, versions: Versions) {
+    /// Records which versions the program of a node knows that is to become a member.
+    pub(crate) fn introduce(&mut self, member: Member, versions: Versions) {
         self.node.introduce(member, versions);
     }
 

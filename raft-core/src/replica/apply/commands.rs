@@ -4,13 +4,13 @@
 
 use bytes::Bytes;
 
+use crate::primitives::{EntryId, Index};
 use crate::replica::machine::panics::{contain, named};
 use crate::replica::requests::encoding::{PLAIN, PLAIN_BYTES, ReplicatedRequest};
 use crate::replica::requests::sessions::{Effect, Executed, SessionRequest};
 use crate::replica::{Applied, Command, RequestError, StateMachine};
 use crate::state::sessions::client::SessionId;
 use crate::state::sessions::table::{Answer, Turn};
-use crate::types::{EntryId, Index};
 
 use super::executor::Executor;
 use super::stopwatch::Method;

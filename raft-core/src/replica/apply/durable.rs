@@ -13,9 +13,9 @@ use alloc::vec::Vec;
 use crate::error::RestoreError;
 use crate::membership::versions::{CLUSTER_NAMES, Versions};
 use crate::node::Restored;
+use crate::primitives::{EntryId, Index};
 use crate::state::image::Image;
 use crate::state::sessions::table::Sessions;
-use crate::types::{EntryId, Index};
 
 use super::executor::Executor;
 use super::origin::{Kinship, Origin, Origins};

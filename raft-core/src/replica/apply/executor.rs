@@ -12,21 +12,20 @@ use bytes::Bytes;
 
 use crate::entry::{Entry, Payload};
 use crate::membership::versions::Versions;
+use crate::primitives::{EntryId, Index, RequestId, Span, Time};
 use crate::snapshot::SnapshotMeta;
 use crate::state::replica_image::{ReplicaImage, ReplicaPart};
 use crate::state::sessions::table::Sessions;
-use crate::types::{EntryId, Index, RequestId, Span, Time};
 
 use super::agreed_version::tell_restored;
 use super::durable::{Opened, Store};
-use super::export;
 use super::failure::Failures;
 use super::frozen::Freezer;
-use super::members;
 use super::origin::Origins;
 use super::replicated_clock::Elapsed;
 use super::stopwatch::{Method, Stopwatch};
 use super::unclaimed::Unclaimed;
+use super::{export, members};
 use crate::replica::machine::outbox::take_events;
 use crate::replica::machine::panics::{Caught, contain, named};
 use crate::replica::requests::encoding::commands_of;

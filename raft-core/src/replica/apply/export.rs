@@ -5,15 +5,15 @@
 use alloc::boxed::Box;
 use core::fmt;
 
+use crate::primitives::{EntryId, Index};
 use crate::replica::{Image, Replica, SnapshotRefusal, StateMachine};
 use crate::snapshot::SnapshotMeta;
 use crate::state::replica_image::ReplicaImage;
-use crate::types::{EntryId, Index};
 use crate::wal::{DiskError, SnapshotError, write_snapshot};
 
 use super::executor::Executor;
 
-/// The frozen state of a replica, from [`Replica::take_export`].
+/// The frozen state of a replica, from [`Replica::export`].
 pub struct Export<I> {
     meta: SnapshotMeta,
     image: ReplicaImage<I>,
@@ -73,6 +73,9 @@ impl<S: StateMachine> Executor<S> {
 
 impl<S: StateMachine> Replica<S> {
     /// Freezes the state for a backup, now or with the next task. Use it if a [snapshot](Replica::snapshot) has no space.
+    ///
+    /// A later [`Replica::drain`] returns [`Output::Exported`](crate::replica::Output::Exported). It fails if nothing is applied yet, if the state machine
+    /// made no image, or if the state has diverged.
     pub fn export(&mut self) {
         match self.at_hand() {
             Some(executor) => executor.export(),
@@ -80,15 +83,9 @@ impl<S: StateMachine> Replica<S> {
         }
     }
 
-    /// Returns the result of [`Replica::export`], once there is one. A replica that halts may never
-    /// have one. Call it after each drain until then: only a present verdict refuses the export.
-    ///
-    /// # Errors
-    ///
-    /// [`SnapshotRefusal::Nothing`] if nothing is applied yet, [`SnapshotRefusal::Failed`] if the
-    /// state machine made no image, and [`SnapshotRefusal::WrongState`] if the state has diverged.
-    pub fn take_export(&mut self) -> Option<Result<Export<S::Image>, SnapshotRefusal>> {
-        let Frozen { applied, image } = *self.take_exported()?;
+    /// Returns the result of an export, once there is one.
+    pub(crate) fn take_export(&mut self) -> Option<Result<Export<S::Image>, SnapshotRefusal>> {
+        let Frozen { applied, image } = *self.executor.as_mut()?.exported.take()?;
         let Some(image) = image else {
             return Some(Err(SnapshotRefusal::Failed));
         };
@@ -100,14 +97,5 @@ impl<S: StateMachine> Replica<S> {
         let meta = meta.filter(|_| applied >= self.durable.holds());
         let export = meta.map(|meta| Export { meta, image });
         Some(export.ok_or(SnapshotRefusal::Nothing))
-    }
-
-    /// Returns the image of the latest export.
-    pub(super) fn take_exported(&mut self) -> Option<Box<Frozen<S>>> {
-        let kept = self.take_kept(|kept| &mut kept.exported);
-        match &mut self.executor {
-            Some(executor) => executor.exported.take().or(kept),
-            None => kept,
-        }
     }
 }

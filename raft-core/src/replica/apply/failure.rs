@@ -7,11 +7,11 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 use super::executor::Executor;
+use crate::collections::IdMap;
 use crate::event::Input;
+use crate::primitives::{Index, RequestId};
 use crate::replica::machine::panics::{MachineFailure, contain, named};
 use crate::replica::{Output, Replica, RequestError, StateMachine};
-use crate::types::collections::IdMap;
-use crate::types::{Index, RequestId};
 
 /// Failures that the driver has not taken yet.
 #[derive(Debug, Default)]
@@ -21,7 +21,7 @@ pub(crate) struct Failures {
     /// The failure after which the state cannot be trusted.
     pub(crate) fatal: Option<Box<MachineFailure>>,
     pub(crate) image: Option<Box<MachineFailure>>,
-    pub(super) requests: IdMap<RequestId, Box<MachineFailure>>,
+    pub(crate) requests: IdMap<RequestId, Box<MachineFailure>>,
 }
 
 impl Failures {
@@ -64,17 +64,6 @@ impl<S: StateMachine> Executor<S> {
 }
 
 impl<S: StateMachine> Replica<S> {
-    /// Catches panics of the program's code from now on; this needs the feature `std`. By default they reach the driver.
-    ///
-    /// A panic that changed no state fails one request ([`Replica::take_panic`]) or one snapshot
-    /// ([`Replica::take_image_panic`]). Any other halts the node ([`Replica::machine_failure`]).
-    pub const fn contain_panics(&mut self) {
-        self.failures.contains = true;
-        if let Some(executor) = &mut self.executor {
-            executor.failures.contains = true;
-        }
-    }
-
     /// Returns the failure of the state machine for which the node has halted, with
     /// [`HaltReason::StorageFailed`](crate::HaltReason::StorageFailed).
     #[must_use]
@@ -82,25 +71,10 @@ impl<S: StateMachine> Replica<S> {
         self.failures.fatal.as_deref()
     }
 
-    /// Returns the cause of a [`RequestError::Panicked`]. It is kept until this call.
-    pub fn take_panic(&mut self, request: RequestId) -> Option<Box<MachineFailure>> {
-        let own = self.failures.requests.remove(&request);
-        own.or_else(|| self.executor.as_mut()?.failures.requests.remove(&request))
-    }
-
     /// Returns a request that has failed with [`RequestError::Panicked`], and the cause.
-    pub(crate) fn take_any_panic(&mut self) -> Option<(RequestId, Box<MachineFailure>)> {
+    pub(crate) fn take_request_panic(&mut self) -> Option<(RequestId, Box<MachineFailure>)> {
         let own = self.failures.requests.pop_first();
         own.or_else(|| self.executor.as_mut()?.failures.requests.pop_first())
-    }
-
-    /// Returns the latest panic of [`StateMachine::image`], for which a snapshot or a comparison has failed.
-    pub fn take_image_panic(&mut self) -> Option<Box<MachineFailure>> {
-        let kept = self.take_kept(|kept| &mut kept.image_panic);
-        match &mut self.executor {
-            Some(executor) => executor.failures.image.take().or(kept),
-            None => kept,
-        }
     }
 
     /// Returns whether the state machine has failed, even if the node has not halted for it yet.
@@ -131,7 +105,7 @@ impl<S: StateMachine> Replica<S> {
     #[inline]
     pub(crate) fn withhold_if_failed(&mut self, outputs: &mut Vec<Output<S>>, first: usize) {
         if self.halt_if_failed() {
-            self.drain(outputs);
+            self.drain_without_calls(outputs);
         }
         if self.failures.fatal.is_some() {
             withhold(&mut outputs[first..], Result::is_ok);

@@ -14,22 +14,22 @@ use core::hash::Hasher;
 )]
 use core::hash::SipHasher;
 
+use crate::primitives::Index;
 use crate::state::image::{Image, ImageError, Sink};
 use crate::state::replica_image::ReplicaImage;
-use crate::types::Index;
 
 use super::executor::Executor;
 use crate::replica::{MachineFailure, StateMachine};
 
-/// The state of a replica after an entry, to be hashed by the driver: see [`Replica::take_frozen`].
+/// The state of a replica after an entry, to be hashed by the driver: see [`SnapshotJob::Hash`].
 ///
-/// [`Replica::take_frozen`]: crate::replica::Replica::take_frozen
+/// [`SnapshotJob::Hash`]: crate::replica::SnapshotJob::Hash
 pub struct FrozenState<I> {
     pub(crate) index: Index,
     image: ReplicaImage<I>,
 }
 
-/// The hash of a [`FrozenState`], for [`Replica::hashed`](crate::replica::Replica::hashed).
+/// The hash of a [`FrozenState`], for [`SnapshotDone::Hashed`](crate::replica::SnapshotDone::Hashed).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StateHash {
     pub(crate) index: Index,

@@ -9,9 +9,9 @@ use alloc::sync::Arc;
 
 use crate::membership::configuration::Configuration;
 use crate::node::Restored;
+use crate::primitives::{EntryId, Index};
 use crate::replica::StateMachine;
 use crate::replica::machine::panics::named;
-use crate::types::{EntryId, Index};
 
 /// Returns the configuration of a state that has the entries up to `holds`, with the entry that
 /// made it. Returns `None` if a snapshot is going to replace that state, or the store is blank.

@@ -8,7 +8,6 @@ pub(crate) mod executor;
 pub(crate) mod export;
 pub(crate) mod failure;
 pub(crate) mod frozen;
-pub(crate) mod kept_results;
 pub(crate) mod members;
 pub(crate) mod origin;
 mod overdue;

@@ -14,9 +14,9 @@ use bytes::{Buf, BufMut};
 use crate::entry::{Entry, Payload};
 use crate::membership::configuration::Configuration;
 use crate::node::Restored;
+use crate::primitives::{ClusterId, GroupId, Index};
 use crate::replica::{Replica, StateMachine};
 use crate::snapshot::SnapshotMeta;
-use crate::types::{ClusterId, GroupId, Index};
 
 /// The cluster and its members, as of an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

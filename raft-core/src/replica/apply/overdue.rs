@@ -6,7 +6,7 @@
 //!
 //! Invariant: only the leader's timing depends on this, and no replicated state.
 
-use crate::types::{Index, Span};
+use crate::primitives::{Index, Span};
 
 /// The interval between entries with time while the deadline is stuck.
 pub(super) const PAUSE: Span = Span::from_millis(100);

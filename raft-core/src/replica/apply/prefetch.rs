@@ -33,8 +33,8 @@ impl<S: StateMachine> Replica<S> {
                 ^ u64::from(executor.sessions.is_empty());
         }
         if prefetch::awaits_proposal(&self.node) {
-            sum ^= self.arena.prefetch()
-                ^ (self.refused.len() ^ self.begun.len()) as u64
+            sum ^= self.requests.arena.prefetch()
+                ^ (self.requests.refused.len() ^ self.begun.len()) as u64
                 ^ u64::from(self.directory.is_some());
         } else if let Some(answers) = &self.spare_answers {
             sum ^= answers.prefetch();

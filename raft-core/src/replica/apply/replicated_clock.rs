@@ -12,9 +12,9 @@ use alloc::boxed::Box;
 
 use super::executor::Executor;
 use super::overdue::{Overdue, PAUSE};
+use crate::primitives::{EntryId, Index, Span, Term, Time};
 use crate::replica::requests::encoding::ReplicatedRequest;
 use crate::replica::{Replica, StateMachine};
-use crate::types::{EntryId, Index, Span, Term, Time};
 
 /// The longest step of the clock. A long election timeout must not make deadlines later.
 const STEP_MAX: Span = Span::from_millis(250);
@@ -159,7 +159,7 @@ impl Elapsed {
     }
 
     /// Returns whether calls of `elapsed` are slowed down, because they leave the deadline due.
-    pub(super) fn is_stuck(&self) -> bool {
+    pub(crate) fn is_stuck(&self) -> bool {
         self.measuring
             .as_ref()
             .and_then(|measuring| measuring.overdue.as_deref())
@@ -191,19 +191,6 @@ impl<S: StateMachine> Replica<S> {
     /// While a [`Task`](crate::replica::Task) has the state machine.
     pub fn clock(&self, at: Time) -> Span {
         self.executor().clock(self.now.max(at))
-    }
-
-    /// Returns the number of calls of [`StateMachine::elapsed`] that have left the [deadline](StateMachine::next_deadline) due,
-    /// if this leader has slowed them down for that reason. Log it: it is returned once, and then about every ten minutes.
-    pub fn take_overdue_calls(&mut self) -> Option<u64> {
-        if !self.uses_clock {
-            return None;
-        }
-        let kept = self.take_kept(|kept| &mut kept.overdue_calls);
-        match &mut self.executor {
-            Some(executor) => executor.elapsed.take_overdue_calls().or(kept),
-            None => kept,
-        }
     }
 
     /// Replicates the time that has passed, if a session or the state machine needs it. While the state machine is

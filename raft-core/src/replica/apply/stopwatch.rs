@@ -2,7 +2,7 @@
 
 use alloc::boxed::Box;
 
-use crate::types::{Index, Span, Time};
+use crate::primitives::{Index, Span, Time};
 
 /// A slow call of the state machine, or several in a row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,6 +1,6 @@
 //! Calls of the state machine that the driver makes while the node goes on, so that a slow one delays no heartbeat.
 //!
-//! By default, a replica calls the state machine itself. After [`Replica::defer_calls`], it collects the calls that are
+//! By default, a replica calls the state machine itself. With `ReplicaOptions::defers_calls`, it collects the calls that are
 //! due, and the driver runs them as a [`Task`], on any thread.
 //!
 //! Invariant: one task runs at a time. While it does, the replica neither reads nor changes the state that entries
@@ -17,8 +17,8 @@ use crate::action::Rejection;
 use crate::entry::Entry;
 use crate::event::{Event, Input};
 use crate::node::unanswered_after;
+use crate::primitives::{EntryId, Index, Time};
 use crate::snapshot::SnapshotMeta;
-use crate::types::{EntryId, Index, Time};
 
 use super::executor::{Executor, Loaded, Progress};
 use super::failure::withhold;
@@ -132,7 +132,7 @@ impl<S: StateMachine> ImageCalls<S> {
     fn run(&mut self, executor: &mut Executor<S>, outputs: &mut Vec<Output<S>>) {
         if let Some(snapshot) = self.snapshot.take() {
             match executor.image() {
-                Some(image) => outputs.push(Output::TakeSnapshot { snapshot, image }),
+                Some(image) => outputs.push(Output::of_image(snapshot, image)),
                 None => self.snapshot = Some(snapshot),
             }
         }
@@ -147,7 +147,7 @@ impl<S: StateMachine> ImageCalls<S> {
 
 /// The state machine, and the calls that are due.
 ///
-/// Return the result of [`Task::run`] with [`Replica::put_back`]. Until then, the replica applies no entries and answers
+/// Pass the result of [`Task::run`] to [`Replica::complete`]. Until then, the replica applies no entries and answers
 /// no queries. If a task is dropped, the state machine is lost, and the replica with it.
 #[must_use = "it has the state machine"]
 pub struct Task<S: StateMachine> {
@@ -281,7 +281,7 @@ impl<S: StateMachine> Done<S> {
     ///
     /// # Errors
     ///
-    /// If the state is wrong, the state machine has failed, or the query panics after [`Replica::contain_panics`].
+    /// If the state is wrong, the state machine has failed, or the query panics and that is [caught](crate::replica::ReplicaOptions::contains_panics).
     pub fn try_answer(&mut self, query: S::Query) -> Result<S::Reply, Box<MachineFailure>> {
         if self.is_wrong {
             return Err(Box::new(MachineFailure {
@@ -297,31 +297,9 @@ impl<S: StateMachine> Done<S> {
 }
 
 impl<S: StateMachine> Replica<S> {
-    /// Leaves the calls of the state machine to the driver. After each [`Replica::drain`], it has to run
-    /// [`Replica::take_task`] if [`Replica::has_calls`]. [`Replica::poll_notification`] combines
-    /// the two with the other polls.
-    ///
-    /// ```
-    /// # use raft_core::replica::{Output, Replica, StateMachine};
-    /// # use raft_core::Time;
-    /// # fn drive<S: StateMachine>(replica: &mut Replica<S>, outputs: &mut Vec<Output<S>>, now: fn() -> Time) {
-    /// replica.drain(outputs);
-    /// while replica.has_calls() && let Some(task) = replica.take_task() {
-    ///     // On another thread, if it may take long. This one goes on with the replica meanwhile.
-    ///     let done = task.run();
-    ///     replica.put_back(now(), done);
-    ///     replica.drain(outputs);
-    /// }
-    /// # }
-    /// ```
-    pub const fn defer_calls(&mut self) {
-        self.defers = true;
-    }
-
     /// Returns whether calls of the state machine are due, and no task runs.
-    #[must_use]
     #[inline]
-    pub fn has_calls(&self) -> bool {
+    pub(crate) fn has_calls(&self) -> bool {
         self.defers
             && !self.is_calling()
             && (!self.calls.is_empty()
@@ -335,8 +313,8 @@ impl<S: StateMachine> Replica<S> {
         self.executor.is_none()
     }
 
-    /// Returns the state machine and the calls that are due; `None` while an earlier task runs. The task may have no calls: check
-    /// [`Replica::has_calls`] first.
+    /// Lends the state machine to the driver although no call may be due, for example to read it on
+    /// another thread. Treat the task like an [`Output::Call`]. Returns `None` while an earlier one runs.
     #[inline]
     pub fn take_task(&mut self) -> Option<Task<S>> {
         let mut executor = self.executor.take()?;
@@ -397,12 +375,8 @@ impl<S: StateMachine> Replica<S> {
         }
     }
 
-    /// Takes the state machine back after a task. The next [`Replica::drain`] returns the results.
-    ///
-    /// # Panics
-    ///
-    /// If the task belongs to another replica, which still has its own state machine.
-    pub fn put_back(&mut self, at: Time, done: Done<S>) {
+    /// Takes the state machine back after a task.
+    pub(crate) fn put_back(&mut self, at: Time, done: Done<S>) {
         assert!(self.is_calling(), "a replica gets back its own task");
         self.now = self.now.max(at);
         if let Some(answers) = done.answers {
@@ -435,6 +409,9 @@ impl<S: StateMachine> Replica<S> {
             self.results = results;
         } else if !self.held.is_empty() {
             self.release_held();
+        }
+        if self.has_reports() {
+            self.expect_rare_work();
         }
     }
 

@@ -8,9 +8,9 @@
 use alloc::collections::VecDeque;
 use core::fmt;
 
+use crate::primitives::{EntryId, Index};
 use crate::replica::StateMachine;
 use crate::replica::requests::sessions::Executed;
-use crate::types::{EntryId, Index};
 
 /// The most results. A replica has as many requests by default, each with its result.
 const RESULTS_MAX: usize = 1 << 16;

@@ -2,8 +2,8 @@
 //!
 //! Invariant: the node counts its state machine as hanging only while that very task runs.
 
+use crate::primitives::{Span, Time};
 use crate::replica::{Replica, StateMachine};
-use crate::types::{Span, Time};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Watchdog {

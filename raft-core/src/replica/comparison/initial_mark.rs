@@ -7,9 +7,9 @@
 //! Invariant: only the first mark of a log counts, and no entry after it is applied to another state.
 
 use crate::entry::{Entry, Payload};
+use crate::primitives::{EntryId, Index, Term};
 use crate::replica::{Replica, StateMachine};
 use crate::state::sessions::client::SessionId;
-use crate::types::{EntryId, Index, Term};
 
 /// The last index at which a log can have its mark. Failed elections may put entries before it.
 const MARK_INDEX_MAX: Index = Index(64);

@@ -10,7 +10,7 @@
 //! votes.
 //!
 //! A peer that cannot tell its initial state is accepted: its durable store has applied entries, its machine has no
-//! hash, or it runs an earlier release. To all of these, the question is a request for a snapshot that they lack.
+//! hash, or it runs an earlier release.
 //!
 //! Invariant: a replica with data sends nothing but its hash to a first member whose hash is unknown or differs.
 //! The only exception is a heartbeat to a founder that may still be blank.
@@ -21,22 +21,18 @@ use alloc::vec::Vec;
 
 use crate::action::{Action, Rejection};
 use crate::codec::state_hash;
+use crate::collections::VecMap;
 use crate::event::{Event, Input};
 use crate::membership::configuration::Configuration;
-use crate::message::{Body, Envelope, Session};
+use crate::message::{Body, Envelope, Session, StateFingerprint};
 use crate::node::Restored;
+use crate::primitives::{Boot, ClusterId, Identity, Index, Member, Time};
 use crate::quorum::Tally;
 use crate::replica::{Durable, MachineFailure, Output, Replica, StateMachine};
 use crate::state::context::write_in;
 use crate::state::image::{Image, ImageError, Sink};
-use crate::types::collections::VecMap;
-use crate::types::{Boot, ClusterId, EntryId, Identity, Index, Member, Term, Time};
 
 use super::initial_mark::MarkState;
-
-/// [`Session::added`] of a question and of its answer.
-const QUESTION: Index = Index(u64::from_le_bytes(*b"init-ask"));
-const ANSWER: Index = Index(u64::from_le_bytes(*b"init-ans"));
 
 /// The messages to and from a peer that wait for its answer. Earlier ones are lost, and the node repeats them.
 const HELD_MAX: usize = 4;
@@ -45,20 +41,10 @@ const HELD_MAX: usize = 4;
 #[derive(Debug, Default)]
 pub(crate) struct InitialState {
     /// `None` if this replica cannot tell.
-    own: Option<Fingerprint>,
+    own: Option<StateFingerprint>,
     pub(super) mark: MarkState,
     /// Absent until there is something to check, to keep idle replicas small.
     peers: Option<Box<Peers>>,
-}
-
-#[derive(Clone, Copy, Debug)]
-struct Fingerprint {
-    /// 0 for a blank state.
-    hash: u64,
-    /// Stands for the version of the program. Another version may describe the same state differently.
-    program: u32,
-    /// Whether the log does not build on this state. It then only shows how the program creates its machines.
-    is_replaced: bool,
 }
 
 #[derive(Debug, Default)]
@@ -85,14 +71,6 @@ struct Peer {
     held: Vec<Box<Envelope>>,
 }
 
-/// The content of a question or an answer. It travels as a request for a snapshot that no node has.
-#[derive(Clone, Copy, Debug)]
-struct Introduction {
-    fingerprint: Fingerprint,
-    /// Whether the sender has a snapshot, which replaces its initial state.
-    has_snapshot: bool,
-}
-
 /// Hashes the bytes of an image in both ways.
 #[derive(Default)]
 struct ByteHashes {
@@ -113,7 +91,7 @@ impl InitialState {
             return Self::default();
         }
         // A machine that cannot write an image fails where one is needed, with that cause.
-        let hash = || Fingerprint::of(machine, durable.is_some());
+        let hash = || StateFingerprint::of(machine, durable.is_some());
         let own = MachineFailure::catch("StateMachine::image", hash).unwrap_or(None);
         if restored.terms.base().index > Index(0) {
             let mut initial = Self {
@@ -204,7 +182,7 @@ impl InitialState {
     }
 }
 
-impl Fingerprint {
+impl StateFingerprint {
     fn of<S: StateMachine>(machine: &S, is_durable: bool) -> Option<Self> {
         let canonical = machine.canonical_image();
         let image = machine.image();
@@ -227,7 +205,13 @@ impl Fingerprint {
             hash,
             program,
             is_replaced: false,
+            has_snapshot: false,
         })
+    }
+
+    const fn contradicts(self, other: Self) -> bool {
+        let matters = !self.has_snapshot || !other.has_snapshot;
+        matters && self.program == other.program && self.hash != other.hash
     }
 }
 
@@ -237,7 +221,10 @@ impl Peers {
     }
 
     fn withholds(&self, envelope: &Envelope) -> bool {
-        let is_fetch = matches!(envelope.body, Body::FetchSnapshot { .. });
+        let is_fetch = matches!(
+            envelope.body,
+            Body::FetchSnapshot { .. } | Body::SnapshotProgress { .. }
+        );
         let is_guarded = self.guarded.contains(&envelope.to) || (self.guards_fetches && is_fetch);
         let may_pass = match self.compared(envelope.to) {
             Some((_, is_equal)) => is_equal,
@@ -251,47 +238,6 @@ impl Peers {
         let is_guarded =
             self.guarded.contains(&from) || (self.is_unconfirmed && leads_or_votes(envelope));
         is_guarded && self.compared(from) != Some((envelope.boot, true))
-    }
-}
-
-impl Introduction {
-    fn encode(self) -> Body {
-        Body::FetchSnapshot {
-            id: Some(EntryId {
-                term: Term(self.fingerprint.program.into()),
-                index: Index(
-                    u64::from(self.has_snapshot) | u64::from(self.fingerprint.is_replaced) << 1,
-                ),
-            }),
-            at_least: Index(u64::MAX),
-            offset: self.fingerprint.hash,
-        }
-    }
-
-    fn decode(body: &Body) -> Option<Self> {
-        let &Body::FetchSnapshot {
-            id: Some(id),
-            offset,
-            ..
-        } = body
-        else {
-            return None;
-        };
-        let fingerprint = Fingerprint {
-            hash: offset,
-            program: u32::try_from(id.term.0).ok()?,
-            is_replaced: id.index.0 & 2 != 0,
-        };
-        Some(Self {
-            fingerprint,
-            has_snapshot: id.index.0 & 1 != 0,
-        })
-    }
-
-    fn contradicts(self, other: Self) -> bool {
-        let matters = !self.has_snapshot || !other.has_snapshot;
-        let is_comparable = self.fingerprint.program == other.fingerprint.program;
-        matters && is_comparable && self.fingerprint.hash != other.fingerprint.hash
     }
 }
 
@@ -319,10 +265,12 @@ const fn leads_or_votes(envelope: &Envelope) -> bool {
     )
 }
 
-/// Returns whether a message is a question or an answer, including that of a peer that cannot tell.
-fn is_introduction(envelope: &Envelope) -> bool {
-    matches!(envelope.body, Body::FetchSnapshot { .. } | Body::NoSnapshot)
-        && matches!(envelope.session.added, QUESTION | ANSWER)
+/// Returns whether a message is a question or an answer.
+const fn is_introduction(envelope: &Envelope) -> bool {
+    matches!(
+        envelope.body,
+        Body::AskInitialState { .. } | Body::InitialState { .. }
+    )
 }
 
 impl<S: StateMachine> Replica<S> {
@@ -389,7 +337,7 @@ impl<S: StateMachine> Replica<S> {
             // A peer may restart with another state.
             peer.compared.take_if(|(boot, _)| *boot < envelope.boot);
         }
-        if self.initial.own.is_some() && is_introduction(&envelope) {
+        if is_introduction(&envelope) {
             if self.node.admits(&envelope) {
                 self.compare_initial_states(&envelope);
             }
@@ -422,32 +370,43 @@ impl<S: StateMachine> Replica<S> {
         }
         peer.ask_at = self.now + self.options.heartbeat_interval;
         let session = Session {
-            term: Term(0),
-            added: QUESTION,
             counter: self.status().boot.0,
+            ..Session::default()
         };
-        Some((session, self.introduction()?.encode()))
+        let state = self.introduction()?;
+        Some((session, Body::AskInitialState { state }))
     }
 
-    fn introduction(&self) -> Option<Introduction> {
-        Some(Introduction {
-            fingerprint: self.initial.own?,
+    fn introduction(&self) -> Option<StateFingerprint> {
+        Some(StateFingerprint {
             has_snapshot: self.node.snapshots().latest().is_some()
                 && !self.initial.is_unconfirmed(),
+            ..self.initial.own?
         })
     }
 
     /// Handles a question or an answer.
     #[cold]
     fn compare_initial_states(&mut self, envelope: &Envelope) {
-        let Some(own) = self.introduction() else {
+        let (other, is_question) = if let Body::AskInitialState { state } = envelope.body {
+            (Some(state), true)
+        } else if let Body::InitialState { state } = envelope.body {
+            (state, false)
+        } else {
             return;
         };
-        let other = Introduction::decode(&envelope.body);
+        let Some(own) = self.introduction() else {
+            if is_question {
+                let answer = Body::InitialState { state: None };
+                self.node
+                    .say(envelope.from.member, envelope.session, answer);
+            }
+            return;
+        };
         let status = self.status();
         let is_joining = status.configuration.voters.is_empty();
         let is_member = status.configuration.contains(envelope.from.member);
-        if other.is_some() && envelope.session.added == QUESTION {
+        if is_question {
             // The node would drop the answer if it halts below.
             let answer = Envelope {
                 from: Identity {
@@ -457,14 +416,11 @@ impl<S: StateMachine> Replica<S> {
                 boot: status.boot,
                 to: envelope.from.member,
                 term: status.term,
-                session: Session {
-                    added: ANSWER,
-                    ..envelope.session
-                },
-                body: own.encode(),
+                session: envelope.session,
+                body: Body::InitialState { state: Some(own) },
             };
             self.begun.push(Output::Action(Action::Send(answer.into())));
-            if !is_member || own.fingerprint.is_replaced {
+            if !is_member || own.is_replaced {
                 return;
             }
         } else if envelope.session.counter != status.boot.0 {
@@ -472,9 +428,9 @@ impl<S: StateMachine> Replica<S> {
         }
 
         // The cluster may have begun with an import, and its first node with the machine that had the data.
-        let other = other.filter(|other| !(is_joining && other.fingerprint.is_replaced));
+        let other = other.filter(|other| !(is_joining && other.is_replaced));
         let is_equal = !other.is_some_and(|other| own.contradicts(other));
-        if is_equal && other.is_some_and(|other| other.fingerprint.hash != own.fingerprint.hash) {
+        if is_equal && other.is_some_and(|other| other.hash != own.hash) {
             self.initial.note_other_program(self.status().last.index);
         }
         let peers = self.initial.peers.get_or_insert_default();

@@ -19,12 +19,12 @@ use alloc::vec::Vec;
 use core::fmt;
 
 use crate::action::{Action, Alert};
+use crate::collections::VecMap;
 use crate::membership::change::Laggards;
 use crate::membership::configuration::Configuration;
 use crate::message::{Body, Session};
+use crate::primitives::{Boot, ClusterId, Index, Member, NodeId, Span, Time};
 use crate::quorum::Tally;
-use crate::types::collections::VecMap;
-use crate::types::{Boot, ClusterId, Index, Member, NodeId, Span, Time};
 
 use super::apply::frozen::{FrozenState, StateHash};
 use super::{Output, Replica, StateMachine};
@@ -301,30 +301,8 @@ impl Comparison {
 }
 
 impl<S: StateMachine> Replica<S> {
-    /// Compares the state of this replica with those of the other members, if the state machine has a
-    /// [canonical image](StateMachine::canonical_image). A difference causes [`Alert::StatesDiffer`], and a replica
-    /// whose state [is wrong](Replica::is_wrong) keeps it to itself.
-    ///
-    /// A leader begins a comparison after each `interval`, or later if hashing takes long; 0 disables comparisons on this
-    /// replica and ends the verdicts that it knows, until another one reports that its state is wrong. A leader also begins one soon
-    /// after a member answers whose state it has not seen since its own start.
-    ///
-    /// After each [`Replica::drain`], the driver has to call [`Replica::poll_notification`] or
-    /// [`Replica::take_frozen`]:
-    ///
-    /// ```
-    /// # use raft_core::replica::{Output, Replica, StateMachine};
-    /// # use raft_core::Time;
-    /// # fn drive<S: StateMachine>(replica: &mut Replica<S>, outputs: &mut Vec<Output<S>>, now: fn() -> Time) {
-    /// replica.drain(outputs);
-    /// if let Some(state) = replica.take_frozen() {
-    ///     // On another thread, if the state is large.
-    ///     let hash = state.hash();
-    ///     replica.hashed(now(), hash);
-    /// }
-    /// # }
-    /// ```
-    pub fn compare_states(&mut self, interval: Span) {
+    /// Compares the state with those of the other members at this interval, or never with 0.
+    pub(crate) fn compare_states(&mut self, interval: Span) {
         let known = self.comparison.take();
         if let Some(encoding) = self.canonical.filter(|_| interval > Span(0)) {
             let comparison = self.comparison.insert(known.unwrap_or_default());
@@ -345,8 +323,8 @@ impl<S: StateMachine> Replica<S> {
         }
     }
 
-    /// Returns a state to hash, if there is one. Pass the result to [`Replica::hashed`].
-    pub fn take_frozen(&mut self) -> Option<FrozenState<S::Image>> {
+    /// Returns a state to hash, if there is one.
+    pub(crate) fn take_frozen(&mut self) -> Option<FrozenState<S::Image>> {
         let comparison = self.comparison.as_mut()?;
         let frozen = self.executor.as_mut()?.freezer.frozen.take()?;
         comparison.hashing = Some((frozen.index, self.now));
@@ -354,7 +332,7 @@ impl<S: StateMachine> Replica<S> {
     }
 
     /// Handles the hash of this replica's state, and sends it to all members.
-    pub fn hashed(&mut self, at: Time, hash: StateHash) {
+    pub(crate) fn hashed(&mut self, at: Time, hash: StateHash) {
         self.now = self.now.max(at);
         let StateHash { index, hash } = hash;
         let Some(comparison) = &mut self.comparison else {
@@ -380,8 +358,7 @@ impl<S: StateMachine> Replica<S> {
 
     /// Returns which states differ, as of the latest comparison. It ends when they are equal again, or when the members
     /// with other states have been removed or replaced. While this replica is wrong, it is the comparison that found that.
-    #[must_use]
-    pub fn divergence(&self) -> Option<&Divergence> {
+    pub(crate) fn divergence(&self) -> Option<&Divergence> {
         let comparison = self.comparison.as_ref()?;
         if let Some(verdict) = comparison.verdicts.get(&self.node.identity().member) {
             return Some(&verdict.divergence);
@@ -396,8 +373,7 @@ impl<S: StateMachine> Replica<S> {
     }
 
     /// Returns the last entry after which the state of this replica was equal to that of other members.
-    #[must_use]
-    pub fn compared(&self) -> Option<Index> {
+    pub(crate) fn compared(&self) -> Option<Index> {
         let equal = &self.comparison.as_ref()?.equal;
         equal.get(&self.node.status().identity.member).copied()
     }

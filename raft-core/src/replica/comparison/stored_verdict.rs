@@ -5,29 +5,21 @@
 use alloc::vec::Vec;
 
 use crate::event::{Event, Input};
+use crate::primitives::Index;
 use crate::replica::{Replica, StateMachine};
-use crate::types::Index;
 
 impl<S: StateMachine> Replica<S> {
-    /// Returns the entry after which the state was found to [be wrong](Replica::is_wrong), while it is.
-    ///
-    /// Store it whenever it begins or ends, for example with [`SnapshotStore::store_verdict`](crate::wal::SnapshotStore::store_verdict),
-    /// and pass it to [`Replica::recall_verdict`] at the next start. Otherwise a restart of all members erases the verdict,
-    /// and this replica serves until the leader's first comparison has ended.
-    #[must_use]
-    pub fn verdict(&self) -> Option<Index> {
+    /// Returns the entry after which the state was found to be wrong, while it is.
+    pub(crate) fn verdict(&self) -> Option<Index> {
         let verdicts = &self.comparison.as_ref().filter(|_| self.is_wrong)?.verdicts;
         let own = verdicts.get(&self.node.identity().member);
         own.map(|verdict| verdict.divergence.index)
     }
 
-    /// Takes the state for wrong, as the [verdict](Replica::verdict) before this start did, until a comparison finds it equal.
-    ///
-    /// Call it after [`Replica::compare_states`]. It has no effect without comparisons, or without other voters. This may be
-    /// the last copy of the state, so `Input::Solo` is accepted until a comparison confirms the verdict.
-    pub fn recall_verdict(&mut self, index: Index) {
+    /// Takes the state for wrong, as the verdict before this start did, until a comparison finds it equal.
+    pub(crate) fn recall_verdict(&mut self, index: Index) {
         // The driver has this verdict in its store, and has to learn if it no longer holds.
-        self.is_reported_wrong = true;
+        self.is_stored_wrong = Some(true);
         let own = self.node.identity().member;
         let status = self.node.status();
         let voters = status.configuration.voters.iter().copied();

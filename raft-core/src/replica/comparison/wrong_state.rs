@@ -12,7 +12,7 @@ use alloc::vec::Vec;
 
 use crate::event::Input;
 use crate::message::{Body, Envelope, Session};
-use crate::types::{Index, Member};
+use crate::primitives::{Index, Member};
 
 use crate::replica::apply::failure::withhold;
 use crate::replica::{Output, Replica, RequestError, StateMachine};
@@ -22,7 +22,7 @@ use crate::replica::{Output, Replica, RequestError, StateMachine};
 const IGNORED_PRE_VOTES_MAX: u8 = 3;
 
 impl<S: StateMachine> Replica<S> {
-    /// Returns whether the state of this replica is known to be wrong: a [comparison](Replica::compare_states) found that
+    /// Returns whether the state of this replica is known to be wrong: a [comparison](crate::replica::ReplicaOptions::compare_interval) found that
     /// it differs from that of a majority of the voters. This lasts until the state is replaced by the snapshot of another
     /// node, or is found equal again.
     ///
@@ -79,7 +79,10 @@ impl<S: StateMachine> Replica<S> {
     pub(crate) fn compare_unseen_member(&mut self, envelope: &Envelope) {
         let from = envelope.from.member;
         if let Some(comparison) = &mut self.comparison
-            && matches!(envelope.body, Body::HeartbeatReply { .. })
+            && matches!(
+                envelope.body,
+                Body::HeartbeatReply { .. } | Body::DiskReport { .. }
+            )
             && self.node.status().configuration.contains(from)
         {
             comparison.hasten_for(from, self.now, self.options.request_timeout);

@@ -47,21 +47,18 @@ pub trait Command: Sized {
 
     /// Returns the variants of a command that is an enum, so that a leader can refuse those that a member lacks.
     #[doc(hidden)]
-    #[must_use]
     fn variants() -> Vec<Variant> {
         Vec::new()
     }
 
     /// Returns the variant of an encoded command, if the type has [`Command::variants`].
     #[doc(hidden)]
-    #[must_use]
     fn variant_in(_encoded: &[u8]) -> Option<Variant> {
         None
     }
 
     /// Returns whether the program proposes this command itself, and reads depend on it. It then
     /// passes while the commands of clients wait for voters.
-    #[doc(hidden)]
     fn is_upkeep(&self) -> bool {
         false
     }

@@ -17,7 +17,7 @@ use core::borrow::Borrow;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::types::Span;
+use crate::primitives::Span;
 
 /// The maximum number of keys that expire with one entry; the others follow with the next, so that a machine with
 /// millions of keys does not block other work.

@@ -19,9 +19,9 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use crate::membership::configuration::Configuration;
+use crate::primitives::{EntryId, Span};
 use crate::state::context::ImageContext;
 use crate::state::image::Image;
-use crate::types::{EntryId, Span};
 
 use self::command::Command;
 use self::outbox::Outbox;
@@ -247,7 +247,7 @@ pub trait StateMachine {
         Self: Sized;
 
     /// Returns the number of the image's encoding if machines with equal contents always write equal bytes. Replicas can
-    /// then compare their states: see [`Replica::compare_states`].
+    /// then compare their states: see [`ReplicaOptions::compare_interval`].
     ///
     /// Bytes may not depend on the order of a hash map, on the memory layout, or on how the machine reached its state: a
     /// restored machine has to write the same bytes as the others. Return another number when a new version of the program
@@ -256,7 +256,7 @@ pub trait StateMachine {
     ///
     /// By default it returns `None`, and the states are not compared.
     ///
-    /// [`Replica::compare_states`]: super::Replica::compare_states
+    /// [`ReplicaOptions::compare_interval`]: super::ReplicaOptions::compare_interval
     fn canonical_image(&self) -> Option<u32> {
         None
     }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::StateMachine;
 use super::command::Command;
 use super::panics::named;
-use crate::types::Index;
+use crate::primitives::Index;
 
 /// The events that a state machine has emitted for the present entry. It is a field of the machine, and no part of its
 /// image: see [`StateMachine::outbox`].

@@ -9,7 +9,7 @@ use alloc::string::String;
 
 #[cfg(doc)]
 use super::StateMachine;
-use crate::types::Index;
+use crate::primitives::Index;
 
 /// A panic in the program's code, or an error from [`StateMachine::fatal_error`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::membership::configuration::Configuration;
-use crate::types::{EntryId, Span};
+use crate::primitives::{EntryId, Span};
 
 use super::{Applied, Outbox, StateMachine, described::Described};
 

@@ -11,10 +11,10 @@ use bytes::Bytes;
 use crate::action::{Quota, Rejection};
 use crate::event::Input;
 use crate::message::{Body, Envelope, ForwardOutcome};
+use crate::primitives::{EntryId, RequestId, Time};
 use crate::replica::machine::panics::{contain, named};
 use crate::replica::{Command, Replica, RequestError, StateMachine};
 use crate::state::sessions::client::SessionId;
-use crate::types::{EntryId, RequestId, Time};
 
 use super::arena::Arena;
 use super::encoding::{ReplicatedRequest, put_in_session, put_plain};
@@ -130,7 +130,7 @@ impl<S: StateMachine> Replica<S> {
         refusal: impl FnOnce(&Self, &Bytes) -> Option<RequestError>,
     ) {
         let submitted = contain(self.failures.contains, || {
-            let encoded = encode(&mut self.arena);
+            let encoded = encode(&mut self.requests.arena);
             if self.is_wrong {
                 self.refuse(at, request, Rejection::WrongState.into());
             } else if !self.is_within_budget() {

@@ -11,8 +11,8 @@ use alloc::vec::Vec;
 
 use crate::action::{Outcome, Rejection};
 use crate::event::{Consistency, Event, Input};
+use crate::primitives::{Index, RequestId, Time};
 use crate::replica::{Output, Replica, StateMachine};
-use crate::types::{Index, RequestId, Time};
 
 /// The barriers without an outcome. A replica that has none lacks this, too.
 #[derive(Debug, Default)]
@@ -33,7 +33,11 @@ impl<S: StateMachine> Replica<S> {
     /// this replica has halted or its state [is wrong](Replica::is_wrong).
     pub fn read_barrier(&mut self, at: Time, request: RequestId) {
         if self.admits_query(at, request) {
-            self.barriers.get_or_insert_default().asked.insert(request);
+            self.requests
+                .barriers
+                .get_or_insert_default()
+                .asked
+                .insert(request);
             let consistency = Consistency::Linearizable;
             let input = Input::Read {
                 request,
@@ -54,20 +58,20 @@ impl<S: StateMachine> Replica<S> {
         } else {
             self.wait_for(index)
         };
-        let barriers = self.barriers.get_or_insert_default();
+        let barriers = self.requests.barriers.get_or_insert_default();
         barriers.waiting.insert((index, request), deadline);
         true
     }
 
     /// Removes a barrier that waits for its read index, and returns whether there was one.
     pub(crate) fn take_asked_barrier(&mut self, request: RequestId) -> bool {
-        let barriers = self.barriers.as_mut();
+        let barriers = self.requests.barriers.as_mut();
         barriers.is_some_and(|barriers| barriers.asked.remove(&request))
     }
 
     /// Ends the barriers whose index is settled, or all if the state must not be read.
     pub(crate) fn answer_barriers(&mut self, outputs: &mut Vec<Output<S>>) {
-        let Some(mut barriers) = self.barriers.take() else {
+        let Some(mut barriers) = self.requests.barriers.take() else {
             return;
         };
         let refusal = if self.node.is_halted() || self.has_failed() {
@@ -86,10 +90,10 @@ impl<S: StateMachine> Replica<S> {
                 break;
             }
             first.remove();
-            self.queries -= 1;
+            self.requests.queries -= 1;
         }
         if !barriers.asked.is_empty() || !barriers.waiting.is_empty() {
-            self.barriers = Some(barriers);
+            self.requests.barriers = Some(barriers);
         }
     }
 
@@ -100,7 +104,12 @@ impl<S: StateMachine> Replica<S> {
         rejection: Rejection,
         outputs: &mut Vec<Output<S>>,
     ) {
-        let Some(barriers) = self.barriers.as_mut().filter(|_| index > self.applied) else {
+        let Some(barriers) = self
+            .requests
+            .barriers
+            .as_mut()
+            .filter(|_| index > self.applied)
+        else {
             return;
         };
         let all = (index, RequestId(0))..=(index, RequestId(u64::MAX));
@@ -109,7 +118,7 @@ impl<S: StateMachine> Replica<S> {
         for request in Vec::from_iter(overdue.map(|((_, request), _)| *request)) {
             barriers.waiting.remove(&(index, request));
             outputs.push(Output::failed(request, rejection));
-            self.queries -= 1;
+            self.requests.queries -= 1;
         }
     }
 }

@@ -12,9 +12,9 @@ use alloc::vec::Vec;
 use bytes::{Buf, BufMut, Bytes};
 
 use crate::entry::{Entry, Payload};
+use crate::primitives::Span;
 use crate::state::sessions::client::{SESSION_WINDOW, Sequence, Serial, SessionId};
 use crate::state::sessions::encoding::{get_entry_id, put_entry_id};
-use crate::types::Span;
 
 use crate::replica::RequestError;
 use crate::replica::machine::command::{Command, CommandError};

@@ -14,7 +14,7 @@ use crate::action::{Quota, Rejection};
 use crate::event::Input;
 use crate::message::{Body, Envelope};
 use crate::options::Options;
-use crate::types::{Index, RequestId, Time};
+use crate::primitives::{Index, RequestId, Time};
 
 use super::sessions::Bound;
 use crate::replica::machine::panics::contain;
@@ -236,7 +236,7 @@ impl<S: StateMachine> Replica<S> {
             return false;
         }
         self.release_held();
-        outputs.append(&mut self.refused);
+        outputs.append(&mut self.requests.refused);
         let still_awaits_cluster = takes_writes && self.held.awaits_cluster;
         self.agreed.awaited.is_none() && !still_awaits_cluster
     }

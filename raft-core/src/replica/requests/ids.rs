@@ -3,8 +3,8 @@
 //! Invariant: an id is in use until the driver has drained the outcome of its request.
 
 use crate::action::{Quota, Rejection};
+use crate::primitives::RequestId;
 use crate::replica::{Output, Replica, RequestError, StateMachine};
-use crate::types::RequestId;
 
 const REPEATED: RequestError = RequestError::Rejected(Rejection::Busy(Quota::RequestId));
 
@@ -12,11 +12,13 @@ impl<S: StateMachine> Replica<S> {
     /// Takes the id of a new request, or refuses the request. Each way of making a request calls this once.
     #[inline]
     pub(crate) fn takes_id(&mut self, request: RequestId) -> bool {
-        if self.pending_ids.insert(request) {
+        if self.requests.pending_ids.insert(request) {
             return true;
         }
         // It comes first, so that a driver that keeps only the latest client of an id gives it the refusal.
-        self.refused.insert(0, Output::failed(request, REPEATED));
+        self.requests
+            .refused
+            .insert(0, Output::failed(request, REPEATED));
         self.expect_rare_work();
         false
     }
@@ -37,7 +39,7 @@ impl<S: StateMachine> Replica<S> {
             | Output::Snapshot { request, .. } = output
                 && !is_refusal
             {
-                self.pending_ids.remove(*request);
+                self.requests.pending_ids.remove(*request);
             }
         }
     }

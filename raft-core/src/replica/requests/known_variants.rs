@@ -10,17 +10,12 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
+use crate::codec::extension::Extension;
 use crate::codec::variants::Variant;
-use crate::message::{Body, CARRIER_BYTES_MAX, Envelope};
-use crate::node::parts::carrier::carry;
+use crate::collections::VecMap;
+use crate::message::{Body, Envelope};
+use crate::primitives::{Boot, Member, Term};
 use crate::replica::{Command, MachineFailure, Replica, StateMachine, command_of};
-use crate::types::collections::VecMap;
-use crate::types::{Boot, Member, Term};
-
-/// The number of this extension, and its kinds of messages.
-const VARIANTS: u8 = 3;
-const QUESTION: u8 = 0;
-const ANSWER: u8 = 1;
 
 /// The questions to one boot of a member, which may never answer.
 const QUESTIONS_MAX: u8 = 4;
@@ -36,11 +31,11 @@ pub(crate) struct KnownVariants {
 #[derive(Debug, Default)]
 struct Survey {
     term: Term,
-    members: VecMap<Member, Program>,
+    members: VecMap<Member, MemberVariants>,
 }
 
 #[derive(Debug, Default)]
-struct Program {
+struct MemberVariants {
     boot: Boot,
     questions: u8,
     /// The variants of the leader that it lacks.
@@ -64,17 +59,17 @@ impl<S: StateMachine> Replica<S> {
     /// Returns whether this replica leads, and knows of a member that would halt at an encoded request.
     #[inline]
     pub(crate) fn is_unknown_to_a_member(&self, request: &Bytes) -> bool {
-        let Some(survey) = &self.variants.survey else {
+        let Some(survey) = &self.requests.variants.survey else {
             return false;
         };
         let mut members = survey.members.iter();
-        members.any(|(member, program)| {
-            !program.missing.is_empty()
+        members.any(|(member, variants)| {
+            !variants.missing.is_empty()
                 && self.node.leads() == Some(survey.term)
                 && self.status().configuration.contains(*member)
                 && command_of(request)
                     .and_then(|command| S::Command::variant_in(&command))
-                    .is_some_and(|variant| program.missing.contains(&variant))
+                    .is_some_and(|variant| variants.missing.contains(&variant))
         })
     }
 
@@ -86,18 +81,19 @@ impl<S: StateMachine> Replica<S> {
             envelope.body,
             Body::VoteReply { .. } | Body::HeartbeatReply { .. }
         );
-        if is_reply && self.variants.is_needed {
+        if is_reply && self.requests.variants.is_needed {
             self.ask_for_variants(envelope);
         }
-        let Some([VARIANTS, kind, fields @ ..]) = envelope.body.carried().map(|bytes| &bytes[..])
+        let Some(message @ (Extension::AskVariants | Extension::KnownVariants(_))) =
+            Extension::of(&envelope.body)
         else {
             return false;
         };
-        if envelope.session.counter == self.status().boot.0 && self.node.admits(envelope) {
-            match *kind {
-                QUESTION => self.tell_variants(envelope),
-                ANSWER => self.note_variants(envelope, fields),
-                _ => {}
+        if Extension::receiver_of(envelope) == self.status().boot && self.node.admits(envelope) {
+            if let Extension::KnownVariants(theirs) = message {
+                self.note_variants(envelope, &theirs);
+            } else {
+                self.tell_variants(envelope);
             }
         }
         true
@@ -110,7 +106,7 @@ impl<S: StateMachine> Replica<S> {
         if !is_current || !status.configuration.contains(member) {
             return;
         }
-        let survey = self.variants.survey.get_or_insert_default();
+        let survey = self.requests.variants.survey.get_or_insert_default();
         if survey.term != status.term {
             survey.term = status.term;
             survey.members.clear();
@@ -118,45 +114,40 @@ impl<S: StateMachine> Replica<S> {
         survey
             .members
             .retain(|member, _| status.configuration.contains(*member));
-        let program = survey.members.get_or_default(member);
-        if program.boot < reply.boot {
-            *program = Program {
+        let variants = survey.members.get_or_default(member);
+        if variants.boot < reply.boot {
+            *variants = MemberVariants {
                 boot: reply.boot,
-                ..Program::default()
+                ..MemberVariants::default()
             };
         }
-        if program.questions < QUESTIONS_MAX {
-            program.questions += 1;
-            let (session, body) = carry(Vec::from([VARIANTS, QUESTION]), program.boot);
+        if variants.questions < QUESTIONS_MAX {
+            variants.questions += 1;
+            let (session, body) = Extension::AskVariants.encode(variants.boot);
             self.node.say(member, session, body);
         }
     }
 
     #[cold]
     fn tell_variants(&mut self, question: &Envelope) {
-        let mut bytes = Vec::from([VARIANTS, ANSWER]);
-        for variant in own_variants::<S::Command>() {
-            bytes.extend(variant.0.to_le_bytes());
-        }
-        if bytes.len() <= CARRIER_BYTES_MAX {
-            let (session, body) = carry(bytes, question.boot);
+        let variants = own_variants::<S::Command>();
+        if variants.len() <= Extension::VARIANTS_MAX {
+            let (session, body) = Extension::KnownVariants(variants).encode(question.boot);
             self.node.say(question.from.member, session, body);
         }
     }
 
     #[cold]
-    fn note_variants(&mut self, answer: &Envelope, fields: &[u8]) {
-        let survey = self.variants.survey.as_mut();
-        let program = survey.and_then(|survey| survey.members.get_mut(&answer.from.member));
-        let Some(program) = program.filter(|program| program.boot == answer.boot) else {
+    fn note_variants(&mut self, answer: &Envelope, theirs: &[Variant]) {
+        let survey = self.requests.variants.survey.as_mut();
+        let variants = survey.and_then(|survey| survey.members.get_mut(&answer.from.member));
+        let Some(variants) = variants.filter(|variants| variants.boot == answer.boot) else {
             return;
         };
-        let numbers = fields.as_chunks().0.iter().copied();
-        let theirs: Vec<_> = numbers.map(u32::from_le_bytes).map(Variant).collect();
-        program.questions = QUESTIONS_MAX;
-        program.missing = own_variants::<S::Command>();
-        program
+        variants.questions = QUESTIONS_MAX;
+        variants.missing = own_variants::<S::Command>();
+        variants
             .missing
-            .retain(|variant| variant.is_missing_in(&theirs));
+            .retain(|variant| variant.is_missing_in(theirs));
     }
 }

@@ -10,8 +10,8 @@ use alloc::vec::Vec;
 
 use bytes::{Buf, BufMut, Bytes};
 
+use crate::primitives::{EntryId, Identity, Term};
 use crate::state::sessions::client::SessionId;
-use crate::types::{EntryId, Identity, Term};
 
 use super::encoding::ReplicatedRequest;
 
@@ -63,7 +63,7 @@ impl SessionId {
     /// Returns the session that a command entry begins, and its [`ReplicatedRequest::Register`]; `None` if it contains
     /// something else. Unlike [`ReplicatedRequest::decode`], it also reads the entries with the mark of a cluster,
     /// which replicas write.
-    #[must_use]
+    #[doc(hidden)]
     pub fn of_beginning(entry: EntryId, command: &Bytes) -> Option<(Self, ReplicatedRequest)> {
         let mut rest = command.clone();
         let mut mark = None;

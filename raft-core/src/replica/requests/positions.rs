@@ -2,9 +2,8 @@
 
 use alloc::vec::Vec;
 
-use crate::event::{Consistency, Event, Input};
+use crate::primitives::{Index, RequestId};
 use crate::replica::{Position, Replica, StateMachine};
-use crate::types::{Index, RequestId, Time};
 
 /// The last applied entry at the time of each answer to a query.
 #[derive(Debug, Default)]
@@ -40,17 +39,5 @@ impl<S: StateMachine> Replica<S> {
         let drained = &self.reads.answers[..self.reads.drained];
         let place = drained.binary_search_by_key(&query, |(request, _)| *request);
         Some(Position::after(self.identity(), drained[place.ok()?].1))
-    }
-
-    /// Asks for an index that is at or after every command that was acknowledged before, without a query. A later
-    /// [`Replica::drain`] returns it as `Output::Done` with `Outcome::ReadReady`. This node may not have applied it yet:
-    /// [`Replica::read_barrier`] waits for that.
-    pub fn read_index(&mut self, at: Time, request: RequestId) {
-        let consistency = Consistency::Linearizable;
-        let input = Input::Read {
-            request,
-            consistency,
-        };
-        self.handle(Event { at, input });
     }
 }

@@ -4,9 +4,9 @@ use alloc::collections::BTreeMap;
 
 use crate::event::{Event, Input};
 use crate::node::Node;
+use crate::primitives::Time;
 use crate::record::RecordedNode;
 use crate::replica::{Replica, StateMachine};
-use crate::types::Time;
 
 use super::arena::Arena;
 
@@ -53,17 +53,21 @@ impl<S: StateMachine> Replica<S> {
     pub(crate) fn release_memory(&mut self, at: Time) {
         let input = Input::ReleaseMemory;
         self.handle(Event { at, input });
-        self.arena = Arena::default();
+        self.requests.arena = Arena::default();
         self.spare_answers = None;
         self.waiting.shrink_to_fit();
         self.held.shrink_to_fit();
-        self.pending_ids.shrink_to_fit();
+        self.requests.pending_ids.shrink_to_fit();
         self.reads.shrink_to_fit();
         self.snapshots.shrink_to_fit();
-        shrink(&mut self.asked);
-        shrink(&mut self.session_requests);
+        shrink(&mut self.requests.asked);
+        shrink(&mut self.requests.in_sessions);
         self.deadlines.shrink_to_fit();
-        for outputs in [&mut self.refused, &mut self.begun, &mut self.results] {
+        for outputs in [
+            &mut self.requests.refused,
+            &mut self.begun,
+            &mut self.results,
+        ] {
             outputs.shrink_to_fit();
         }
     }

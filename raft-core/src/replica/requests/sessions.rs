@@ -7,10 +7,10 @@ use bytes::Bytes;
 use crate::action::Rejection;
 use crate::event::{Event, Input};
 use crate::membership::versions::SESSION_ENDS;
+use crate::primitives::{ClusterId, RequestId, Term, Time};
 use crate::replica::{Output, Replica, RequestError, StateMachine};
 use crate::state::sessions::client::{Serial, SessionId};
 use crate::state::sessions::table::{SerialRefusal, Sessions, room_for_window};
-use crate::types::{ClusterId, RequestId, Term, Time};
 
 use super::encoding::{IN_SESSION_BYTES, PLAIN_BYTES, ReplicatedRequest};
 use super::mark::Mark;
@@ -96,7 +96,8 @@ impl<S: StateMachine> Replica<S> {
         }
         // Every member knows marks, so they need no agreement.
         let mark = Mark::of(self.identity());
-        self.session_requests
+        self.requests
+            .in_sessions
             .insert(request, SessionRequest::Register(mark));
         let register = ReplicatedRequest::Register {
             sessions_max: self.options.sessions_max,
@@ -118,7 +119,8 @@ impl<S: StateMachine> Replica<S> {
             if session.is_initial_mark() {
                 self.refuse(at, request, RequestError::SessionExpired);
             } else {
-                self.session_requests
+                self.requests
+                    .in_sessions
                     .insert(request, SessionRequest::End(session));
                 self.propose_encoded(at, request, session.to_ending(), Bound::Nowhere);
             }
@@ -131,7 +133,6 @@ impl<S: StateMachine> Replica<S> {
     /// A command that was sent before with the same session and sequence is not executed again, and returns the same
     /// reply. Never use a sequence for two different commands. After an error with an unknown outcome
     /// ([`RequestError::Unknown`], [`RequestError::ReplyLost`]), send the command again to learn the outcome.
-    /// [`crate::replica::ClientSession`] manages the sequences.
     ///
     /// A session without a command for `Options::session_timeout` ends. If there are too many sessions, the longest
     /// inactive one ends. The error is then [`RequestError::SessionExpired`], and it is not possible any more to find
@@ -164,7 +165,8 @@ impl<S: StateMachine> Replica<S> {
             return self.refuse(at, request, Rejection::CommandUnknown.into());
         }
         if let Bound::Session(serial) = bound {
-            self.session_requests
+            self.requests
+                .in_sessions
                 .insert(request, SessionRequest::Command(serial));
         }
         let input = match bound {

@@ -1,8 +1,8 @@
 //! Reads from the state of a single node, which may be stale.
 
 use crate::action::Rejection;
+use crate::primitives::{RequestId, Span, Time};
 use crate::replica::{Cancellable, Replica, StateMachine};
-use crate::types::{RequestId, Span, Time};
 
 /// A reply from the state of a single node, which may be behind others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -9,8 +9,8 @@ use crate::event::{Consistency, Event, Input};
 use crate::message::{Body, ForwardOutcome, Session};
 use crate::node::tests::{first_of, from_node_2};
 use crate::options::Options;
+use crate::primitives::{EntryId, RequestId, Span, Term, Time};
 use crate::replica::{Applied, Output, Replica, RequestError, Serde, StateMachine};
-use crate::types::{EntryId, RequestId, Span, Term, Time};
 
 pub(crate) struct Counter(pub(crate) u64);
 

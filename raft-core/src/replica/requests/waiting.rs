@@ -8,8 +8,8 @@ use alloc::vec::Vec;
 use super::sessions::SessionRequest;
 use crate::action::{Lag, Quota, Rejection};
 use crate::message::DiskHealth;
+use crate::primitives::{EntryId, Index, RequestId, Time};
 use crate::replica::{Cancellable, Output, Replica, RequestError, StateMachine};
-use crate::types::{EntryId, Index, RequestId, Time};
 
 /// Queries with their deadlines.
 type Queries<Q> = Vec<(RequestId, Cancellable<Q>, Time)>;
@@ -161,7 +161,7 @@ impl<S: StateMachine> Replica<S> {
             && let Some(executor) = self.at_hand()
         {
             let result = executor.measure_query(|executor| executor.answer_request(request, query));
-            self.queries -= 1;
+            self.requests.queries -= 1;
             self.reads.answers.push((request, self.applied));
             outputs.push(Output::Reply { request, result });
         } else {
@@ -185,7 +185,7 @@ impl<S: StateMachine> Replica<S> {
     #[inline]
     pub(crate) fn note_answered(&mut self) {
         if !self.waiting.answered.is_empty() {
-            self.queries -= self.waiting.answered.len();
+            self.requests.queries -= self.waiting.answered.len();
             self.reads.answers.append(&mut self.waiting.answered);
         }
         while let Some((_, index)) = self.deadlines.front()
@@ -251,7 +251,7 @@ impl<S: StateMachine> Replica<S> {
         };
         for (request, ..) in queries.extract_if(.., |(_, _, deadline)| *deadline <= now) {
             outputs.push(Output::failed(request, rejection));
-            self.queries -= 1;
+            self.requests.queries -= 1;
         }
         if queries.is_empty() {
             self.waiting.queries.remove(&index);

@@ -1,20 +1,24 @@
-//! Delayed reports of snapshots that could not be received.
+//! Pauses after jobs that have failed, and the space that a full disk lacks.
 //!
-//! After a failure is reported, the node accepts the next offer, which comes with the next heartbeat and possibly
+//! After a snapshot could not be received, the node accepts the next offer, which comes with the next heartbeat and possibly
 //! from another source. If its own disk is the cause, that attempt fails, too.
 //!
 //! Invariant: the delay grows with each failure in a row, up to a limit.
 
+use alloc::boxed::Box;
+
 use crate::event::{Event, Input};
 use crate::options::Options;
+use crate::primitives::{EntryId, Span, Time};
 use crate::replica::{Replica, SnapshotDone, StateMachine};
-use crate::types::{EntryId, Span, Time};
 use crate::wal::SnapshotError;
 
-/// Passes the results of snapshot jobs to a replica, and delays repeated failures to receive one. A snapshot that does not
-/// fit counts as a full disk. A driver may keep one beside its replica.
+/// The pause after a verdict could not be stored.
+const VERDICT_PAUSE: Span = Span::from_millis(1_000);
+
+/// Rarely used state, which exists from the first failure or lack of space on.
 #[derive(Debug)]
-pub struct SnapshotBackoff {
+pub(crate) struct Backoff {
     /// The delay of the second failure in a row, which doubles with each further one, and its limit.
     delays: (Span, Span),
     /// The delay of the next failure. It is zero for the first one: another source may succeed.
@@ -29,12 +33,13 @@ pub struct SnapshotBackoff {
     log_needs: Option<u64>,
     /// Whether the replica was told that its disk is full.
     is_full: bool,
+    /// When to store the verdict again.
+    verdict_at: Option<Time>,
 }
 
-impl SnapshotBackoff {
-    /// Creates it for a replica with these options. Delays grow from two heartbeat intervals to 20 election timeouts.
-    #[must_use]
-    pub const fn new(options: &Options) -> Self {
+impl Backoff {
+    /// Delays grow from two heartbeat intervals to 20 election timeouts.
+    const fn new(options: &Options) -> Self {
         Self {
             delays: (
                 options.heartbeat_interval.times(2),
@@ -46,62 +51,23 @@ impl SnapshotBackoff {
             full_until: None,
             log_needs: None,
             is_full: false,
-        }
-    }
-
-    /// Reports the result of a job, in place of [`Replica::snapshot_done`].
-    pub fn report<S: StateMachine>(
-        &mut self,
-        replica: &mut Replica<S>,
-        at: Time,
-        done: SnapshotDone<S::Image>,
-    ) {
-        // The log leaves space only for a snapshot of this replica, and the one of another node can be larger.
-        if let Some((_, SnapshotError::Full { .. })) = done.receive_failure() {
-            replica.make_room(at);
-        }
-        if !self.holds(at, &done) {
-            replica.snapshot_done(at, done);
-        }
-        self.poll(replica, at);
-    }
-
-    /// Reports what is due. Call it at [`SnapshotBackoff::next_deadline`].
-    pub fn poll<S: StateMachine>(&mut self, replica: &mut Replica<S>, at: Time) {
-        if let Some(id) = self.take_due(at) {
-            replica.receive_failed(at, id);
-        }
-        if self.is_full != self.needed_bytes().is_some() {
-            let input = self.log_needs(self.log_needs);
-            replica.handle(Event { at, input });
-        }
-    }
-
-    /// Notes how much space a full log needs, or that it has enough. Returns the input for the replica: its disk is full until
-    /// both the log and a snapshot that it needs have space.
-    #[must_use]
-    pub fn log_needs(&mut self, bytes: Option<u64>) -> Input {
-        self.log_needs = bytes;
-        self.is_full = self.needed_bytes().is_some();
-        if self.is_full {
-            Input::StorageFull
-        } else {
-            Input::StorageAvailable
+            verdict_at: None,
         }
     }
 
     /// If the disk is full, returns how much space must be free.
-    #[must_use]
-    pub fn needed_bytes(&self) -> Option<u64> {
+    pub(crate) fn needed_bytes(&self) -> Option<u64> {
         self.log_needs.max(self.full_until.map(|_| self.total))
     }
 
     /// Returns the time of the next report, or at which the disk no longer counts as full.
     #[inline]
-    #[must_use]
-    pub fn next_deadline(&self) -> Option<Time> {
+    pub(crate) fn next_deadline(&self) -> Option<Time> {
         let held = self.held.map(|(at, _)| at);
-        held.into_iter().chain(self.full_until).min()
+        held.into_iter()
+            .chain(self.full_until)
+            .chain(self.verdict_at)
+            .min()
     }
 
     /// Notes a result. Returns whether it is a failure that is reported later.
@@ -141,6 +107,70 @@ impl SnapshotBackoff {
     }
 }
 
+impl<S: StateMachine> Replica<S> {
+    fn backoff(&mut self) -> &mut Backoff {
+        let new = || Box::new(Backoff::new(&self.options));
+        self.backoff.get_or_insert_with(new)
+    }
+
+    /// Takes the result of a job. A repeated failure to receive a snapshot takes effect later.
+    pub(in crate::replica) fn on_job_done(&mut self, at: Time, done: SnapshotDone<S::Image>) {
+        self.expect_rare_work();
+        // The log leaves space only for a snapshot of this replica, and the one of another node can be larger.
+        if let Some((_, SnapshotError::Full { .. })) = done.receive_failure() {
+            self.make_room(at);
+        }
+        if let SnapshotDone::VerdictStored(Err(_)) = done {
+            self.backoff().verdict_at = Some(at + VERDICT_PAUSE);
+        }
+        // A replica that never receives a snapshot needs no such state.
+        let concerns_backoff = self.backoff.is_some()
+            || matches!(done, SnapshotDone::ReceiveBegun(..))
+            || done.receive_failure().is_some();
+        if !concerns_backoff || !self.backoff().holds(at, &done) {
+            self.snapshot_done(at, done);
+        }
+        self.end_pauses(at);
+    }
+
+    /// Continues the work whose pause is over.
+    pub(in crate::replica) fn end_pauses(&mut self, at: Time) {
+        let Some(backoff) = &mut self.backoff else {
+            return;
+        };
+        if backoff.verdict_at.take_if(|due| *due <= at).is_some() {
+            self.is_stored_wrong = None;
+        }
+        let failed = backoff.take_due(at);
+        let has_space_changed = backoff.is_full != backoff.needed_bytes().is_some();
+        let log_needs = backoff.log_needs;
+        if let Some(id) = failed {
+            self.receive_failed(at, id);
+        }
+        if has_space_changed {
+            self.on_log_space(at, log_needs);
+        }
+    }
+
+    /// Notes how much space a full log needs, or that it has enough. The disk counts as full until
+    /// both the log and a snapshot that the replica needs have space.
+    #[cold]
+    pub(in crate::replica) fn on_log_space(&mut self, at: Time, needed_bytes: Option<u64>) {
+        self.note_time(at);
+        self.expect_rare_work();
+        let backoff = self.backoff();
+        backoff.log_needs = needed_bytes;
+        backoff.is_full = backoff.needed_bytes().is_some();
+        if backoff.is_full {
+            self.on_storage_full(at);
+        } else {
+            let input = Input::StorageAvailable;
+            self.node.handle(Event { at, input });
+        }
+        self.append_initial_mark();
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -148,11 +178,11 @@ mod tests {
     const SECOND: u64 = 1_000_000_000;
     const ID: EntryId = EntryId::of(1, 7);
 
-    fn backoff() -> SnapshotBackoff {
-        SnapshotBackoff::new(&Options::default())
+    fn backoff() -> Backoff {
+        Backoff::new(&Options::default())
     }
 
-    impl SnapshotBackoff {
+    impl Backoff {
         /// Notes the start of a reception of 1,000 bytes.
         fn begin(&mut self, now: Time, id: EntryId, result: Result<u64, SnapshotError>) {
             self.holds::<()>(now, &SnapshotDone::ReceiveBegun(id, 1_000, result));
@@ -200,10 +230,9 @@ mod tests {
         failures.begin(Time(0), ID, full());
         assert_eq!(failures.take_due(Time(9 * SECOND)), Some(ID));
         assert_eq!(failures.needed_bytes(), Some(1_000));
-        assert!(matches!(failures.log_needs(None), Input::StorageFull));
         assert_eq!(failures.next_deadline(), Some(Time(10 * SECOND)));
         assert_eq!(failures.take_due(Time(10 * SECOND)), None);
-        assert!(matches!(failures.log_needs(None), Input::StorageAvailable));
+        assert_eq!(failures.needed_bytes(), None);
         failures.begin(Time(0), ID, full());
         failures.begin(Time(0), ID, Ok(0));
         assert_eq!(failures.needed_bytes(), None);

@@ -58,14 +58,8 @@ impl Scaling {
 }
 
 impl<S: StateMachine> Replica<S> {
-    /// Lets the log grow to `factor` times the size of the latest snapshot before the next one is
-    /// taken, and to at least [`snapshot_log_bytes`](crate::Options::snapshot_log_bytes). The
-    /// default is 0, which means a fixed distance. [The
-    /// guide](crate::guide::snapshots#large-states) recommends 2.
-    ///
-    /// Also call [`Replica::set_free_disk_bytes`]. Otherwise only [`Replica::make_room`] limits the
-    /// log, and writes may be refused while that snapshot is taken.
-    pub fn scale_snapshot_distance(&mut self, factor: u32) {
+    /// Lets the log grow to `factor` times the size of the latest snapshot.
+    pub(crate) fn scale_snapshot_distance(&mut self, factor: u32) {
         self.snapshots.scaling.get_or_insert_default().factor = factor;
         // After a start, the size of the snapshot is not known yet.
         if let Some(id) = self.node.snapshots().durable().filter(|_| factor > 0) {
@@ -73,10 +67,7 @@ impl<S: StateMachine> Replica<S> {
         }
     }
 
-    /// Reports the free space on the disk, about once a second. The distance between snapshots
-    /// [grows](Replica::scale_snapshot_distance) only while three times the largest possible size
-    /// of the next snapshot stays free.
-    pub fn set_free_disk_bytes(&mut self, bytes: u64) {
+    pub(crate) fn set_free_disk_bytes(&mut self, bytes: u64) {
         let scaling = self.snapshots.scaling.get_or_insert_default();
         scaling.headroom.disk_bytes = bytes;
     }

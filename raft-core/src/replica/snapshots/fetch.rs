@@ -8,14 +8,13 @@
 
 use bytes::Bytes;
 
+use crate::collections::VecMap;
+use crate::message::{Body, Session};
 use crate::options::Options;
-use crate::types::collections::VecMap;
-use crate::types::{EntryId, Member, SnapshotTicket, Time};
+use crate::primitives::{EntryId, Member, SnapshotTicket, Time};
 
-use super::part_request::PartRequest;
-use super::progress_report::ProgressReport;
 use super::rate::{Arrival, Flow, Pace, longest_part};
-use crate::replica::{Output, StateMachine};
+use crate::replica::{Output, SnapshotJob, StateMachine};
 
 /// How often a part is awaited in vain before its source is given up.
 const SILENT_TIMEOUTS: u64 = 4;
@@ -215,8 +214,8 @@ impl Fetch {
     }
 
     /// Returns the next request to send now, if any, and marks it as sent.
-    pub(super) fn question(&mut self, now: Time, options: &Options) -> Option<PartRequest> {
-        self.ticket?;
+    pub(super) fn question(&mut self, now: Time, options: &Options) -> Option<(Session, Body)> {
+        let ticket = self.ticket?;
         let again = now + self.flow.patience(options);
         if now < self.pace.next {
             return None;
@@ -238,12 +237,13 @@ impl Fetch {
             }
         };
         self.pace.took(now, length, options);
-        Some(PartRequest {
+        let at_least = self.at_least.index;
+        let body = Body::FetchSnapshot {
             id,
-            at_least: self.at_least.index,
+            at_least,
             offset,
-            length,
-        })
+        };
+        Some((Session::for_part(ticket, length), body))
     }
 
     /// Returns whether the request for this offset was replaced by one for another length. The
@@ -341,7 +341,7 @@ impl Fetch {
         let id = parts.id;
         if parts.written == parts.total {
             self.stage = Stage::Finishing { id };
-            return Some(Output::FinishReceive { id });
+            return Some(Output::Job(SnapshotJob::FinishReceive(id)));
         }
         let offset = parts.handed;
         let Open::Here(bytes) = parts.open.get(&offset)?.clone() else {
@@ -349,18 +349,18 @@ impl Fetch {
         };
         parts.open.remove(&offset);
         parts.handed = offset + bytes.len() as u64;
-        Some(Output::WriteChunk { id, offset, bytes })
+        Some(Output::Job(SnapshotJob::Receive(id, offset, bytes)))
     }
 
     /// Returns a report of the progress, if it has increased since the last call.
-    pub(super) fn progress_report(&mut self) -> Option<ProgressReport> {
+    pub(super) fn progress_report(&mut self) -> Option<Body> {
         let Stage::Receiving(parts) = &self.stage else {
             return None;
         };
         let progress = Some((parts.id, parts.handed));
         let is_further = progress > self.reported;
         self.reported = self.reported.max(progress);
-        is_further.then_some(ProgressReport {
+        is_further.then_some(Body::SnapshotProgress {
             id: parts.id,
             at_least: self.at_least.index,
             received_bytes: parts.handed,

@@ -11,10 +11,11 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use super::{Fetch, Receiving, Taken};
+use crate::message::Body;
 use crate::options::Options;
-use crate::replica::Output;
+use crate::primitives::{EntryId, Member, SnapshotTicket, Span, Time};
 use crate::replica::requests::tests::Counter;
-use crate::types::{EntryId, Member, SnapshotTicket, Span, Time};
+use crate::replica::{Output, SnapshotJob};
 
 fn id(index: u64) -> EntryId {
     EntryId::of(1, index)
@@ -56,8 +57,10 @@ fn zeros(fetch: &mut Fetch, id: EntryId, offset: u64, total: u64, length: u64) -
 
 /// Returns the snapshot and the offset of the next request.
 fn ask(fetch: &mut Fetch, now: u64, options: &Options) -> Option<(Option<EntryId>, u64)> {
-    let request = fetch.question(Time(now), options)?;
-    Some((request.id, request.offset))
+    let (_, Body::FetchSnapshot { id, offset, .. }) = fetch.question(Time(now), options)? else {
+        panic!("a question is a request for a part");
+    };
+    Some((id, offset))
 }
 
 /// Sends the first request and handles its reply.
@@ -131,8 +134,8 @@ properties! {
         let mut now = 0;
         loop {
             while let Some(write) = fetch.write::<Counter>() {
-                let Output::WriteChunk { offset, bytes, .. } = write else {
-                    assert!(matches!(write, Output::FinishReceive { id: finished } if finished == id(5)));
+                let Output::Job(SnapshotJob::Receive(_, offset, bytes)) = write else {
+                    assert!(matches!(write, Output::Job(SnapshotJob::FinishReceive(finished)) if finished == id(5)));
                     return stored == file;
                 };
                 assert_eq!(offset, stored.len() as u64, "parts are written in order");
@@ -238,7 +241,9 @@ fn requests_per_timeout_exceed_the_rate_by_at_most_one_part() {
             asked.push(now);
             reply(&mut fetch, now, &file, 10, offset);
         }
-        while let Some(Output::WriteChunk { offset, bytes, .. }) = fetch.write::<Counter>() {
+        while let Some(Output::Job(SnapshotJob::Receive(_, offset, bytes))) =
+            fetch.write::<Counter>()
+        {
             fetch.written(id(5), offset + bytes.len() as u64);
         }
     }
@@ -370,7 +375,7 @@ fn a_low_rate_shortens_parts_and_delays_requests_and_giving_up() {
     assert_eq!(fetch.next_deadline(&options), Some(Time(400)));
     assert!(fetch.question(Time(399), &options).is_none());
     let request = fetch.question(Time(400), &options);
-    assert_eq!(request.map(|request| request.length), Some(8));
+    assert_eq!(request.map(|(session, _)| session.part_length()), Some(8));
     // Each request is delayed by the rate limit, so four of them take 16 timeouts.
     assert!(!fetch.is_given_up(Time(1_999), &options));
     assert!(fetch.is_given_up(Time(2_000), &options));

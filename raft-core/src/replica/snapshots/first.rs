@@ -1,6 +1,6 @@
 //! The first snapshot of a cluster that is created from an existing state.
 //!
-//! Read first: `wal/tools/backup.rs`, which creates the same kind of store from a backup.
+//! Read first: `wal/backup.rs`, which creates the same kind of store from a backup.
 //!
 //! Invariant: the snapshot is past the position of the machine's own store, so the first start
 //! replaces that store, and every replica begins with the same image.
@@ -10,13 +10,13 @@ use core::time::Duration;
 
 use crate::membership::change::ADDRESS_BYTES_MAX;
 use crate::membership::versions::Versions;
+use crate::primitives::{ClusterId, EntryId, Identity, Index, Term};
 use crate::replica::machine::panics::named;
 use crate::replica::{MachineFailure, SnapshotJob, StateMachine};
 use crate::snapshot::SnapshotMeta;
 use crate::state::image::Image;
 use crate::state::replica_image::{ReplicaImage, ReplicaPart};
 use crate::store::StoreState;
-use crate::types::{ClusterId, EntryId, Identity, Index, Term};
 use crate::wal::{
     Disk, RecoveryError, SalvageError, SnapshotError, SnapshotStore, WalOptions, create_store,
     first_meta,

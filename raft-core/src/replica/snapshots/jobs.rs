@@ -1,22 +1,25 @@
-//! The work on snapshot files: the job for each output, and its result.
+//! The work on snapshot files, and its results.
 //!
 //! Invariant: a driver runs jobs in their order, so that no snapshot is removed while a job uses it. Only reads of chunks
-//! may run beside the others.
+//! and writes of verdicts may run beside the others, the verdicts in their own order.
 
+use alloc::boxed::Box;
 use alloc::vec::Vec;
+use core::fmt;
 
 use bytes::Bytes;
 
 use crate::event::{Event, Input};
+use crate::message::Session;
+use crate::primitives::{EntryId, Index, Member, StorageId, Time};
 use crate::replica::{
-    FrozenState, Image, Output, ReadChunk, Replica, ReplicaImage, StateHash, StateMachine,
+    FrozenState, Image, MachineFailure, Notice, Output, Replica, ReplicaImage, StateHash,
+    StateMachine,
 };
 use crate::snapshot::SnapshotMeta;
-use crate::types::{EntryId, Time};
-use crate::wal::{Chunk, Disk, SnapshotError, SnapshotStore};
+use crate::wal::{Chunk, Disk, DiskError, SnapshotError, SnapshotStore};
 
 /// Work on a [`SnapshotStore`], which any thread may do.
-#[derive(Debug)]
 #[non_exhaustive]
 pub enum SnapshotJob<I> {
     /// Write this image to a new snapshot.
@@ -33,8 +36,29 @@ pub enum SnapshotJob<I> {
     FinishReceive(EntryId),
     /// Remove all other snapshots.
     Retain(Vec<EntryId>),
-    /// Hash the state from [`Replica::take_frozen`].
+    /// Hash the state, for a comparison with the other members.
     Hash(FrozenState<I>),
+    /// Find out whether the file of a snapshot still exists. Only a driver asks for that.
+    Check(EntryId),
+    /// Store the entry after which the state of this store was found to be wrong, or that it is no
+    /// longer. Pass it to the next start as
+    /// [`stored_verdict`](crate::replica::ReplicaOptions::stored_verdict).
+    StoreVerdict(StorageId, Option<Index>),
+}
+
+/// A request to read a part of a snapshot, for another replica or for this one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ReadChunk {
+    /// The replica that needs the part.
+    pub to: Member,
+    /// The exchange in which the peer requested it.
+    pub session: Session,
+    /// The snapshot.
+    pub id: EntryId,
+    /// Offset of the part.
+    pub offset: u64,
+    /// Maximum length of the part.
+    pub bytes_max: u64,
 }
 
 /// The result of a [`SnapshotJob`].
@@ -57,39 +81,51 @@ pub enum SnapshotDone<I> {
     Retained(Result<(), SnapshotError>),
     /// The hash of the state.
     Hashed(StateHash),
+    /// If the latest snapshot is missing, the replica takes another one.
+    Checked(EntryId, Result<(), SnapshotError>),
+    /// The image of this snapshot has panicked. The state is unchanged, so the replica tries again.
+    TakePanicked(EntryId, Box<MachineFailure>),
+    /// Reading an image has panicked, so the replica halts.
+    RestorePanicked(Box<MachineFailure>),
+    /// A write that fails is repeated, because a wrong state would serve clients after a restart.
+    VerdictStored(Result<(), DiskError>),
 }
 
-impl<S: StateMachine> Output<S> {
-    /// Returns the job for an output that concerns snapshot files, and `None` for any other. It consumes the output, so
-    /// call it in the last arm of a `match`.
-    #[must_use]
-    pub fn into_snapshot_job(self) -> Option<SnapshotJob<S::Image>> {
-        Some(match self {
-            Self::TakeSnapshot { snapshot, image } => SnapshotJob::Take(snapshot, image),
-            Self::RestoreSnapshot { snapshot } => SnapshotJob::Restore(snapshot.id),
-            Self::ReadChunk(read) => SnapshotJob::Read(read),
-            Self::BeginReceive { id, total } => SnapshotJob::BeginReceive(id, total),
-            Self::WriteChunk { id, offset, bytes } => SnapshotJob::Receive(id, offset, bytes),
-            Self::FinishReceive { id } => SnapshotJob::FinishReceive(id),
-            Self::RetainSnapshots { keep } => SnapshotJob::Retain(keep),
-            Self::Action(_)
-            | Self::Reply { .. }
-            | Self::Done { .. }
-            | Self::Registered { .. }
-            | Self::Snapshot { .. } => return None,
-        })
+// The contents of snapshots do not belong in a driver's log.
+impl<I> fmt::Debug for SnapshotJob<I> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Take(snapshot, _) => write!(f, "Take {snapshot:?}"),
+            Self::Restore(id) => write!(f, "Restore {id:?}"),
+            Self::Read(read) => read.fmt(f),
+            Self::BeginReceive(id, total) => write!(f, "BeginReceive {id:?} of {total}"),
+            Self::Receive(id, offset, bytes) => {
+                write!(f, "Receive {id:?} at {offset}, {} bytes", bytes.len())
+            }
+            Self::FinishReceive(id) => write!(f, "FinishReceive {id:?}"),
+            Self::Retain(keep) => write!(f, "Retain {keep:?}"),
+            Self::Hash(state) => state.fmt(f),
+            Self::Check(id) => write!(f, "Check {id:?}"),
+            Self::StoreVerdict(_, verdict) => write!(f, "StoreVerdict {verdict:?}"),
+        }
     }
 }
 
 impl<I: Image> SnapshotJob<I> {
-    /// Does the work. Pass the result to [`Replica::snapshot_done`], or to a [`SnapshotBackoff`](crate::replica::SnapshotBackoff).
+    /// Does the work. Pass the result to [`Replica::complete`]. With the feature `std`, a panic of
+    /// an image is a result, too.
     pub fn run<D: Disk>(self, store: &mut SnapshotStore<D>) -> SnapshotDone<I> {
         match self {
             Self::Take(meta, image) => {
-                let bytes = store.take(&meta, &mut |sink| image.write(sink));
-                SnapshotDone::Taken(meta, bytes)
+                let done = take(meta, image, |meta, image| {
+                    store.take(meta, &mut |sink| image.write(sink))
+                });
+                if let SnapshotDone::TakePanicked(id, _) = done {
+                    store.abandon(id);
+                }
+                done
             }
-            Self::Restore(id) => SnapshotDone::Restored(id, store.image(id)),
+            Self::Restore(id) => restore(id, || store.image(id)),
             Self::Read(read) => {
                 SnapshotDone::Read(read, store.chunk(read.id, read.offset, read.bytes_max))
             }
@@ -101,12 +137,83 @@ impl<I: Image> SnapshotJob<I> {
             }
             Self::FinishReceive(id) => SnapshotDone::ReceivedAll(id, store.finish_receive(id)),
             Self::Retain(keep) => SnapshotDone::Retained(store.retain(&keep)),
-            Self::Hash(state) => SnapshotDone::Hashed(state.hash()),
+            Self::Hash(state) => hash(state, &|| store.is_closed()),
+            Self::Check(id) => SnapshotDone::Checked(id, store.length(id).map(drop)),
+            Self::StoreVerdict(id, verdict) => {
+                SnapshotDone::VerdictStored(store.store_verdict(id, verdict))
+            }
         }
     }
 }
 
+impl<I> SnapshotJob<I> {
+    /// Returns whether the job may run beside the others.
+    #[doc(hidden)]
+    pub const fn only_reads(&self) -> bool {
+        matches!(self, Self::Read(_) | Self::Check(_))
+    }
+}
+
+/// Writes an image, and drops it. Both run code of the program.
+pub(super) fn take<I>(
+    meta: SnapshotMeta,
+    image: ReplicaImage<I>,
+    write: impl FnOnce(&SnapshotMeta, ReplicaImage<I>) -> Result<u64, SnapshotError>,
+) -> SnapshotDone<I> {
+    match MachineFailure::catch("Image::write", || write(&meta, image)) {
+        Ok(bytes) => SnapshotDone::Taken(meta, bytes),
+        Err(panic) => SnapshotDone::TakePanicked(meta.id, panic),
+    }
+}
+
+pub(super) fn restore<I>(
+    id: EntryId,
+    read: impl FnOnce() -> Result<ReplicaImage<I>, SnapshotError>,
+) -> SnapshotDone<I> {
+    match MachineFailure::catch("Image::read", read) {
+        Ok(image) => SnapshotDone::Restored(id, image),
+        Err(mut panic) => {
+            panic.entry = Some(id.index);
+            SnapshotDone::RestorePanicked(panic)
+        }
+    }
+}
+
+pub(super) fn hash<I: Image>(state: FrozenState<I>, is_over: &dyn Fn() -> bool) -> SnapshotDone<I> {
+    let hash = state.hash_unless(is_over);
+    // The hash is complete, and the state machine has no part in the panic of a drop.
+    let _ = MachineFailure::catch("Image::drop", || drop(state));
+    SnapshotDone::Hashed(hash)
+}
+
 impl<I> SnapshotDone<I> {
+    /// Returns the error of a job on snapshots, if it has failed without a panic.
+    #[must_use]
+    pub const fn error(&self) -> Option<&SnapshotError> {
+        match self {
+            Self::Taken(_, Err(error))
+            | Self::Restored(_, Err(error))
+            | Self::Read(_, Err(error))
+            | Self::ReceiveBegun(_, _, Err(error))
+            | Self::Received(_, Err(error))
+            | Self::ReceivedAll(_, Err(error))
+            | Self::Retained(Err(error))
+            | Self::Checked(_, Err(error)) => Some(error),
+            Self::Taken(..)
+            | Self::Restored(..)
+            | Self::Read(..)
+            | Self::ReceiveBegun(..)
+            | Self::Received(..)
+            | Self::ReceivedAll(..)
+            | Self::Retained(_)
+            | Self::Checked(..)
+            | Self::Hashed(_)
+            | Self::TakePanicked(..)
+            | Self::RestorePanicked(_)
+            | Self::VerdictStored(_) => None,
+        }
+    }
+
     /// Returns the snapshot that could not be received, and the reason.
     #[must_use]
     pub const fn receive_failure(&self) -> Option<(EntryId, &SnapshotError)> {
@@ -121,8 +228,8 @@ impl<I> SnapshotDone<I> {
 }
 
 impl<S: StateMachine> Replica<S> {
-    /// Reports the result of a [`SnapshotJob`].
-    pub fn snapshot_done(&mut self, at: Time, done: SnapshotDone<S::Image>) {
+    /// Acts on the result of a job that is not held back.
+    pub(super) fn snapshot_done(&mut self, at: Time, done: SnapshotDone<S::Image>) {
         match done {
             SnapshotDone::Taken(snapshot, Ok(_)) => {
                 let input = Input::SnapshotTaken { snapshot };
@@ -154,7 +261,30 @@ impl<S: StateMachine> Replica<S> {
             SnapshotDone::ReceiveBegun(id, _, Err(_))
             | SnapshotDone::Received(id, Err(_))
             | SnapshotDone::ReceivedAll(id, Err(_)) => self.receive_failed(at, id),
-            SnapshotDone::Retained(_) => {}
+            SnapshotDone::Checked(id, Err(SnapshotError::Missing { .. }))
+                if !self.is_damaged(id) =>
+            {
+                self.snapshot_damaged(at, id);
+            }
+            SnapshotDone::TakePanicked(_, panic) | SnapshotDone::RestorePanicked(panic)
+                if !self.failures.contains =>
+            {
+                panic!("{panic}")
+            }
+            SnapshotDone::TakePanicked(id, panic) => {
+                self.begun
+                    .push(Output::Notice(Notice::ImagePanicked(panic)));
+                self.snapshot_failed(at, id);
+            }
+            SnapshotDone::RestorePanicked(panic) => {
+                self.failures.fatal.get_or_insert(panic);
+                let input = Input::StorageFailed;
+                self.handle(Event { at, input });
+            }
+            // Other errors of a check, such as too many open files, say nothing about the file.
+            SnapshotDone::Checked(..)
+            | SnapshotDone::Retained(_)
+            | SnapshotDone::VerdictStored(_) => {}
             SnapshotDone::Hashed(hash) => self.hashed(at, hash),
         }
     }

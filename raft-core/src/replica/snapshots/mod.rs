@@ -10,8 +10,6 @@ pub(crate) mod distance;
 pub(crate) mod fetch;
 pub(super) mod first;
 pub(crate) mod jobs;
-mod part_request;
-mod progress_report;
 mod rate;
 mod restore;
 mod serve;
@@ -22,11 +20,11 @@ use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
+use crate::collections::sort;
 use crate::event::{Event, Input};
+use crate::primitives::{EntryId, Index, Member, NodeId, RequestId, Span, Time};
+use crate::replica::SnapshotJob;
 use crate::snapshot::SnapshotMeta;
-use crate::types::collections::sort;
-use crate::types::{EntryId, Index, Member, NodeId, RequestId, Span, Time};
-use crate::wal::SharedTask;
 
 use self::distance::Scaling;
 use self::restore::Restore;
@@ -181,6 +179,14 @@ impl Snapshots {
         }
     }
 
+    /// Repeats a snapshot that did not fit, before the log fills the disk again.
+    pub(super) const fn retry_with_space(&mut self) {
+        if self.has_failed && self.lacked_space {
+            self.wanted = true;
+            self.retry = None;
+        }
+    }
+
     fn failed(&mut self, at: Time) {
         self.taking = None;
         self.has_failed = true;
@@ -243,22 +249,22 @@ impl<S: StateMachine> Replica<S> {
     }
 
     /// Takes a snapshot early, because the disk has no space for another segment. The log is then compacted as far as possible.
-    ///
-    /// Call it after [`LaneEvent::RunningOut`](crate::wal::LaneEvent::RunningOut), or when
-    /// [`Wal::maintain`](crate::wal::Wal::maintain) reports a full disk.
-    pub fn make_room(&mut self, at: Time) {
+    pub(crate) fn make_room(&mut self, at: Time) {
         self.now = self.now.max(at);
         self.snapshots.wanted = true;
         self.node.make_room();
     }
 
-    /// Returns a task for a [`SharedWal`](crate::wal::SharedWal) if this replica has become unable to take a snapshot, or able
-    /// again. Call it after each drain. Otherwise, many state machines that hang can fill the log for all groups.
     #[inline]
-    pub fn take_log_notice(&mut self) -> Option<SharedTask> {
+    pub(super) fn has_compaction_changed(&self) -> bool {
+        self.is_stuck() != self.snapshots.is_reported_stuck
+    }
+
+    /// Returns whether this replica can take a snapshot, if that has changed.
+    pub(super) fn take_compaction_change(&mut self) -> Option<bool> {
         let is_stuck = self.is_stuck();
         let was_stuck = core::mem::replace(&mut self.snapshots.is_reported_stuck, is_stuck);
-        (is_stuck != was_stuck).then_some(SharedTask::CanCompact(!is_stuck))
+        (is_stuck != was_stuck).then_some(!is_stuck)
     }
 
     /// Returns whether a request to make room would have no effect for some time.
@@ -286,11 +292,8 @@ impl<S: StateMachine> Replica<S> {
         matches!(self.watchdog, Watchdog::Running(_)) && self.snapshots.taking.is_none()
     }
 
-    /// Reports for how long the image of the snapshot in progress has written nothing, although the disk is ready. After an election
-    /// timeout, its host lets another replica take a snapshot beside it. After the request timeout, it counts as hanging.
-    ///
-    /// No driver has to report this, and the snapshot may still succeed.
-    pub fn set_image_pause(&mut self, pause: Span) {
+    /// Notes for how long the image of the snapshot in progress has written nothing.
+    pub(crate) fn set_image_pause(&mut self, pause: Span) {
         let options = self.node.options();
         if let Some(taking) = &mut self.snapshots.taking {
             taking.is_paused = pause >= options.election_timeout;
@@ -308,21 +311,12 @@ impl<S: StateMachine> Replica<S> {
         matches!(self.snapshots.taking(), Some(Taking { hangs: true, .. }))
     }
 
-    /// Lets this replica answer queries on a full disk while the other voters go on: it keeps entries without space in memory,
-    /// up to [`Options::undurable_bytes_max`](crate::Options::undurable_bytes_max), and applies the committed ones.
-    ///
-    /// The log has to write votes ahead of waiting entries, as [`LogLane`](crate::wal::LogLane) and
-    /// [`SharedWal`](crate::wal::SharedWal) do. The call has no effect on a state machine with
-    /// [its own store](StateMachine::durable), which must never be ahead of the log.
-    pub const fn apply_from_memory(&mut self) {
-        self.applies_from_memory = !self.durable.exists();
-    }
-
     /// Passes `Input::StorageFull` to the node, and takes a snapshot to free space.
     #[cold]
-    pub(super) fn on_storage_full(&mut self, event: Event) {
+    pub(super) fn on_storage_full(&mut self, at: Time) {
         self.snapshots.wanted = true;
-        self.node.handle(event);
+        let input = Input::StorageFull;
+        self.node.handle(Event { at, input });
         if self.applies_from_memory {
             self.tell(Input::ApplyFromMemory);
         }
@@ -359,7 +353,7 @@ impl<S: StateMachine> Replica<S> {
     }
 
     /// Reports that a snapshot could not be taken. The replica tries again later.
-    pub fn snapshot_failed(&mut self, at: Time, id: EntryId) {
+    pub(crate) fn snapshot_failed(&mut self, at: Time, id: EntryId) {
         self.now = self.now.max(at);
         if self
             .snapshots
@@ -375,11 +369,8 @@ impl<S: StateMachine> Replica<S> {
         self.now + retry_delay(self.options.request_timeout, node, self.now)
     }
 
-    /// Reports that a snapshot file is damaged, missing or unreadable. If it is the latest one, the replica takes another
-    /// one: otherwise, nodes that need a snapshot would never receive it, and this node could not start again.
-    ///
-    /// [`Replica::chunk_read`] does the same for a part that could not be read.
-    pub fn snapshot_damaged(&mut self, at: Time, id: EntryId) {
+    /// Takes another snapshot if the file of the latest one is damaged, missing or unreadable.
+    pub(crate) fn snapshot_damaged(&mut self, at: Time, id: EntryId) {
         self.now = self.now.max(at);
         if self.node.snapshots().latest() != Some(id) || self.node.is_halted() {
             return;
@@ -467,7 +458,7 @@ impl<S: StateMachine> Replica<S> {
         self.snapshots.storing(snapshot.id);
         if let Some(executor) = self.at_hand() {
             match executor.image() {
-                Some(image) => outputs.push(Output::TakeSnapshot { snapshot, image }),
+                Some(image) => outputs.push(Output::Job(SnapshotJob::Take(snapshot, image))),
                 None => self.snapshot_failed(self.now, snapshot.id),
             }
         } else {
@@ -522,7 +513,7 @@ impl<S: StateMachine> Replica<S> {
         let retained = &mut self.snapshots.retained;
         if retained.iter().any(|id| !keep.contains(id)) {
             retained.clone_from(&keep);
-            outputs.push(Output::RetainSnapshots { keep });
+            outputs.push(Output::Job(SnapshotJob::Retain(keep)));
         }
     }
 }
@@ -530,7 +521,7 @@ impl<S: StateMachine> Replica<S> {
 #[cfg(test)]
 mod tests {
     use super::{Snapshots, retry_delay};
-    use crate::types::{EntryId, Index, NodeId, RequestId, Span, Time};
+    use crate::primitives::{EntryId, Index, NodeId, RequestId, Span, Time};
 
     /// Regression: two nodes on one disk tried to take their snapshots at the same time for minutes.
     #[test]

@@ -9,7 +9,7 @@
 //! one part.
 
 use crate::options::Options;
-use crate::types::{Span, Time};
+use crate::primitives::{Span, Time};
 
 /// The maximum number of election timeouts to wait for one part.
 const PATIENCE_MAX: u64 = 16;

@@ -7,11 +7,11 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 use crate::event::Input;
+use crate::primitives::{EntryId, Index, Span, Time};
 use crate::replica::apply::executor::Loaded;
-use crate::replica::{Output, Replica, StateMachine};
+use crate::replica::{Output, Replica, SnapshotJob, StateMachine};
 use crate::snapshot::SnapshotMeta;
 use crate::state::replica_image::ReplicaImage;
-use crate::types::{EntryId, Index, Span, Time};
 
 /// The longest pause between two attempts, in election timeouts.
 const PAUSE_TIMEOUTS_MAX: u64 = 20;
@@ -43,9 +43,9 @@ impl Restore {
 }
 
 impl<S: StateMachine> Replica<S> {
-    /// Replaces the state machine by the snapshot of [`Output::RestoreSnapshot`], which was read
+    /// Replaces the state machine by the snapshot of `SnapshotJob::Restore`, which was read
     /// and verified completely.
-    pub fn restored(&mut self, at: Time, id: EntryId, image: ReplicaImage<S::Image>) {
+    pub(crate) fn restored(&mut self, at: Time, id: EntryId, image: ReplicaImage<S::Image>) {
         self.now = self.now.max(at);
         let restore = self.snapshots.restore.as_deref();
         let Some(restore) = restore.filter(|restore| restore.id() == id) else {
@@ -63,24 +63,24 @@ impl<S: StateMachine> Replica<S> {
         }
     }
 
-    /// Reports that the snapshot of [`Output::RestoreSnapshot`] is missing or damaged. The node
+    /// Reports that the snapshot of `SnapshotJob::Restore` is missing or damaged. The node
     /// halts, because the entries before it are no longer in the log, unless it has received a
     /// later snapshot meanwhile.
-    pub fn restore_failed(&mut self, at: Time, id: EntryId) {
+    pub(crate) fn restore_failed(&mut self, at: Time, id: EntryId) {
         self.now = self.now.max(at);
         if self.snapshots.restoring() == Some(id) && !self.skip_outdated_restore() {
             self.tell(Input::SnapshotDamaged { id });
         }
     }
 
-    /// Reports that the snapshot of [`Output::RestoreSnapshot`] could not be loaded because of an
+    /// Reports that the snapshot of `SnapshotJob::Restore` could not be loaded because of an
     /// [error that may pass](crate::wal::SnapshotError::may_pass).
     ///
     /// The replica repeats that output after a pause, which grows from two heartbeat intervals to
     /// 20 election timeouts. After `catch_up_timeout`, it also asks its leader for a later
     /// snapshot, and restores that instead. Meanwhile the node votes and stores entries, but does
     /// not serve.
-    pub fn retry_restore(&mut self, at: Time, id: EntryId) {
+    pub(crate) fn retry_restore(&mut self, at: Time, id: EntryId) {
         self.now = self.now.max(at);
         let options = &self.options;
         let restore = self.snapshots.restore.as_deref_mut();
@@ -132,7 +132,7 @@ impl<S: StateMachine> Replica<S> {
             pause: Span(0),
             retry_at: None,
         }));
-        outputs.push(Output::RestoreSnapshot { snapshot });
+        outputs.push(Output::Job(SnapshotJob::Restore(snapshot.id)));
     }
 
     /// Continues after a failed attempt: with a later snapshot at once, or else after the pause.
@@ -146,7 +146,7 @@ impl<S: StateMachine> Replica<S> {
         {
             restore.retry_at = None;
             let snapshot = restore.snapshot.clone();
-            outputs.push(Output::RestoreSnapshot { snapshot });
+            outputs.push(Output::Job(SnapshotJob::Restore(snapshot.id)));
         }
     }
 

@@ -3,9 +3,9 @@
 //! Invariant: the number of parts being read is limited, for each peer and in total. A peer repeats requests that are
 //! not answered.
 
+use crate::collections::VecMap;
 use crate::options::{CHUNKS_MAX, Options};
-use crate::types::collections::VecMap;
-use crate::types::{EntryId, Index, Member, Time};
+use crate::primitives::{EntryId, Index, Member, Time};
 
 use super::rate::Flow;
 
@@ -156,7 +156,7 @@ impl Serving {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::Span;
+    use crate::primitives::Span;
     use alloc::vec::Vec;
 
     const LATEST: EntryId = id(5);

@@ -10,14 +10,20 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
+use super::jobs;
 use crate::codec;
+use crate::primitives::{EntryId, Index, StorageId};
 use crate::replica::{Image, ImageContext, ReadChunk, ReplicaImage, SnapshotDone, SnapshotJob};
 use crate::snapshot::SnapshotMeta;
 use crate::state::context::read_in;
-use crate::types::EntryId;
 use crate::wal::{Chunk, SnapshotError};
 
+/// The key of the row with the verdict: a store and an index, or nothing. No snapshot ends there.
+const VERDICT: EntryId = EntryId::ZERO;
+
 /// A table with one value for each snapshot. [`TableSnapshots`] does all work on snapshots with it.
+///
+/// One further value, which can be empty, has the key [`EntryId::ZERO`]. It is no snapshot.
 pub trait SnapshotTable {
     /// The error of the database.
     type Error;
@@ -42,6 +48,12 @@ pub trait SnapshotTable {
     ///
     /// If the database fails.
     fn retain(&mut self, keep: &[EntryId]) -> Result<(), Self::Error>;
+
+    /// Returns whether `put` or `retain` has failed for lack of space, and has changed nothing. The
+    /// replica then repeats that work later.
+    fn is_full(&self, _error: &Self::Error) -> bool {
+        false
+    }
 }
 
 /// Runs [`SnapshotJob`]s on a [`SnapshotTable`]. For snapshots that do not fit into memory, use
@@ -62,7 +74,7 @@ impl TableSnapshots {
         self.context = context;
     }
 
-    /// Does the work of a job. Pass the result to [`Replica::snapshot_done`](crate::replica::Replica::snapshot_done).
+    /// Does the work of a job. Pass the result to [`Replica::complete`](crate::replica::Replica::complete).
     ///
     /// # Errors
     ///
@@ -74,16 +86,20 @@ impl TableSnapshots {
     ) -> Result<SnapshotDone<I>, T::Error> {
         Ok(match job {
             SnapshotJob::Take(meta, image) => {
-                let value = encode(&meta, &image);
-                if let Ok(value) = &value {
-                    table.put(meta.id, value)?;
-                }
-                SnapshotDone::Taken(meta, value.map(|value| value.len() as u64))
+                let mut failure = None;
+                let done = jobs::take(meta, image, |meta, image| {
+                    let value = encode(meta, &image)?;
+                    match put(table, meta.id, &value) {
+                        Ok(stored) => stored?,
+                        Err(error) => failure = Some(error),
+                    }
+                    Ok(value.len() as u64)
+                });
+                failure.map_or(Ok(done), Err)?
             }
             SnapshotJob::Restore(id) => {
                 let value = table.get(id)?.ok_or_else(|| missing(id));
-                let image = value.and_then(|value| decode(id, &value, self.context.as_ref()));
-                SnapshotDone::Restored(id, image)
+                jobs::restore(id, || decode(id, &value?, self.context.as_ref()))
             }
             SnapshotJob::Read(read) => SnapshotDone::Read(read, self.chunk(&read, table)?),
             SnapshotJob::BeginReceive(id, total) => {
@@ -96,19 +112,45 @@ impl TableSnapshots {
             SnapshotJob::FinishReceive(id) => {
                 let received = self.receiving.take_if(|(own, _)| *own == id);
                 let value = received.map(|(_, value)| value).unwrap_or_default();
-                let meta = verify(id, &value).map(|(meta, _)| meta);
+                let mut meta = verify(id, &value).map(|(meta, _)| meta);
                 if meta.is_ok() {
-                    table.put(id, &value)?;
+                    meta = put(table, id, &value)?.and(meta);
                 }
                 SnapshotDone::ReceivedAll(id, meta)
             }
             SnapshotJob::Retain(keep) => {
                 self.serving.take_if(|(id, _)| !keep.contains(id));
-                table.retain(&keep)?;
-                SnapshotDone::Retained(Ok(()))
+                match table.retain(&[&keep[..], &[VERDICT]].concat()) {
+                    // A copy-on-write database needs space for a deletion. The next one catches up.
+                    Err(error) if table.is_full(&error) => {
+                        let name = "deletion".to_string();
+                        SnapshotDone::Retained(Err(SnapshotError::Full { name }))
+                    }
+                    other => SnapshotDone::Retained(Ok(other?)),
+                }
             }
-            SnapshotJob::Hash(state) => SnapshotDone::Hashed(state.hash()),
+            SnapshotJob::Hash(state) => jobs::hash(state, &|| false),
+            SnapshotJob::Check(id) => {
+                SnapshotDone::Checked(id, table.get(id)?.map(drop).ok_or_else(|| missing(id)))
+            }
+            SnapshotJob::StoreVerdict(store, verdict) => {
+                table.put(VERDICT, &encode_verdict(store, verdict))?;
+                SnapshotDone::VerdictStored(Ok(()))
+            }
         })
+    }
+
+    /// Returns the [`stored_verdict`](crate::replica::ReplicaOptions::stored_verdict) of a store.
+    ///
+    /// # Errors
+    ///
+    /// Those of the table.
+    pub fn stored_verdict<T: SnapshotTable>(
+        table: &mut T,
+        store: StorageId,
+    ) -> Result<Option<Index>, T::Error> {
+        let value = table.get(VERDICT)?.unwrap_or_default();
+        Ok(decode_verdict(&value, store))
     }
 
     fn chunk<T: SnapshotTable>(
@@ -147,6 +189,34 @@ impl TableSnapshots {
         let known = usize::try_from(known).unwrap_or(usize::MAX);
         value.extend_from_slice(bytes.get(known..).unwrap_or_default());
         Ok(value.len() as u64)
+    }
+}
+
+/// Returns the value of a verdict in a database: the store and the entry, or nothing.
+pub(crate) fn encode_verdict(store: StorageId, verdict: Option<Index>) -> Vec<u8> {
+    let mut value = Vec::new();
+    if let Some(index) = verdict {
+        value.extend(store.0.to_le_bytes());
+        value.extend(index.0.to_le_bytes());
+    }
+    value
+}
+
+/// Returns the verdict in such a value, unless it concerns another store.
+pub(crate) fn decode_verdict(value: &[u8], store: StorageId) -> Option<Index> {
+    let index = value.strip_prefix(&store.0.to_le_bytes())?;
+    Some(Index(u64::from_le_bytes(index.try_into().ok()?)))
+}
+
+/// Stores a snapshot. A lack of space fails only the snapshot.
+fn put<T: SnapshotTable>(
+    table: &mut T,
+    id: EntryId,
+    value: &[u8],
+) -> Result<Result<(), SnapshotError>, T::Error> {
+    match table.put(id, value) {
+        Err(error) if table.is_full(&error) => Ok(Err(SnapshotError::Full { name: name(id) })),
+        other => other.map(Ok),
     }
 }
 
@@ -213,8 +283,8 @@ mod tests {
 
     use super::{TableSnapshots, decode, encode};
     use crate::node::tests::snapshot;
+    use crate::primitives::EntryId;
     use crate::replica::{ReplicaImage, Serde};
-    use crate::types::EntryId;
 
     #[test]
     fn a_value_that_is_changed_cut_or_of_another_snapshot_is_refused() {

@@ -13,15 +13,13 @@ use crate::event::Input;
 use crate::message::{Body, Envelope, Session};
 use crate::node::Node;
 use crate::options::Options;
+use crate::primitives::{ClusterId, EntryId, Member, SnapshotTicket, StorageId, Time};
 use crate::snapshot::SnapshotMeta;
-use crate::types::{ClusterId, EntryId, Member, SnapshotTicket, StorageId, Time};
 use crate::wal::Chunk;
 
 use super::fetch::{Fetch, Receiving, Taken};
-use super::part_request::wanted_length;
-use super::progress_report::ProgressReport;
 use super::serve::{Asked, Served, Serving};
-use crate::replica::{Output, ReadChunk, Replica, StateMachine};
+use crate::replica::{Output, ReadChunk, Replica, SnapshotJob, StateMachine};
 
 /// Snapshots that are being received from and sent to other replicas.
 #[derive(Clone, Debug, Default)]
@@ -76,8 +74,7 @@ impl Transfer {
 
 impl<S: StateMachine> Replica<S> {
     /// Returns the progress of a snapshot that this node is receiving.
-    #[must_use]
-    pub fn receiving(&self) -> Option<Receiving> {
+    pub(crate) fn receiving(&self) -> Option<Receiving> {
         self.transfer.fetch.as_deref().and_then(Fetch::receiving)
     }
 
@@ -113,11 +110,16 @@ impl<S: StateMachine> Replica<S> {
         }
         if compares {
             self.receive_comparison(from, &envelope.body);
-        } else if let Body::ClientAddress { address, is_reply } = &envelope.body {
-            self.receive_address(&envelope, address, *is_reply);
+        } else if let Body::ClientAddress {
+            address,
+            is_reply,
+            asker,
+        } = &envelope.body
+        {
+            self.receive_address(&envelope, address, *is_reply, *asker);
         } else if proposes {
             return self.check_forwarded(envelope);
-        } else if ProgressReport::decode(exchange, &envelope.body).is_some() {
+        } else if let Body::SnapshotProgress { .. } = envelope.body {
             self.node.note_fetching(from);
         } else if let Body::FetchSnapshot {
             id,
@@ -159,7 +161,7 @@ impl<S: StateMachine> Replica<S> {
     }
 
     fn serve(&mut self, asked: Asked, session: Session, offset: u64) {
-        if wanted_length(session) == 0 {
+        if session.part_length() == 0 {
             return self.node.refuse(asked.from, Refusal::Outdated);
         }
         self.end_foreign_transfers();
@@ -180,13 +182,13 @@ impl<S: StateMachine> Replica<S> {
                     self.node.note_fetching(asked.from);
                 }
                 let longest = self.options.snapshot_chunk_bytes;
-                self.begun.push(Output::ReadChunk(ReadChunk {
+                self.begun.push(Output::Job(SnapshotJob::Read(ReadChunk {
                     to: asked.from,
                     session,
                     id,
                     offset,
-                    bytes_max: wanted_length(session).min(longest),
-                }));
+                    bytes_max: session.part_length().min(longest),
+                })));
             }
             Served::Missing => self.node.say(asked.from, session, Body::NoSnapshot),
             Served::Busy => {}
@@ -196,18 +198,18 @@ impl<S: StateMachine> Replica<S> {
     /// Requests the first byte of this node's own snapshot, because the reply contains its length. The node keeps as
     /// many bytes of log for followers, which may fetch the snapshot from any node.
     pub(super) fn ask_for_size(&mut self, id: EntryId) {
-        self.begun.push(Output::ReadChunk(ReadChunk {
+        self.begun.push(Output::Job(SnapshotJob::Read(ReadChunk {
             to: self.node.status().identity.member,
             session: Session::default(),
             id,
             offset: 0,
             bytes_max: 1,
-        }));
+        })));
     }
 
     /// Reports that a part of a snapshot was read. `None` means that the snapshot does not exist, is damaged or cannot be
     /// read. If it is the latest one, the replica takes another one to replace it.
-    pub fn chunk_read(&mut self, at: Time, read: &ReadChunk, chunk: Option<Chunk>) {
+    pub(crate) fn chunk_read(&mut self, at: Time, read: &ReadChunk, chunk: Option<Chunk>) {
         self.now = self.now.max(at);
         self.end_foreign_transfers();
         if chunk.is_none() {
@@ -273,7 +275,7 @@ impl<S: StateMachine> Replica<S> {
         let Some(fetch) = &mut self.transfer.fetch else {
             return;
         };
-        let wanted = wanted_length(session);
+        let wanted = session.part_length();
         if bytes.len() as u64 > wanted {
             return self.node.refuse(fetch.source, Refusal::Outdated);
         }
@@ -283,7 +285,8 @@ impl<S: StateMachine> Replica<S> {
         match fetch.take((self.now, &self.options), id, offset, total, bytes.clone()) {
             Taken::Begins { id, total } => {
                 self.snapshots.storing(id);
-                self.begun.push(Output::BeginReceive { id, total });
+                self.begun
+                    .push(Output::Job(SnapshotJob::BeginReceive(id, total)));
             }
             Taken::Yes | Taken::No => {}
             Taken::Malformed => self.node.refuse(fetch.source, Refusal::Malformed),
@@ -308,9 +311,9 @@ impl<S: StateMachine> Replica<S> {
         }
     }
 
-    /// Reports that the store is ready for the snapshot of [`Output::BeginReceive`], and already has everything before
+    /// Reports that the store is ready for the snapshot of `SnapshotJob::BeginReceive`, and already has everything before
     /// `offset`.
-    pub fn receive_begun(&mut self, at: Time, id: EntryId, offset: u64) {
+    pub(crate) fn receive_begun(&mut self, at: Time, id: EntryId, offset: u64) {
         self.now = self.now.max(at);
         if let Some(fetch) = &mut self.transfer.fetch {
             fetch.begun(self.now, id, offset);
@@ -318,7 +321,7 @@ impl<S: StateMachine> Replica<S> {
     }
 
     /// Reports that the store has everything before `end` of a snapshot that is being received.
-    pub fn chunk_written(&mut self, at: Time, id: EntryId, end: u64) {
+    pub(crate) fn chunk_written(&mut self, at: Time, id: EntryId, end: u64) {
         self.now = self.now.max(at);
         if let Some(fetch) = &mut self.transfer.fetch {
             fetch.written(id, end);
@@ -327,7 +330,7 @@ impl<S: StateMachine> Replica<S> {
 
     /// Reports that a snapshot could not be received: the disk is full or failed, or the data is invalid. The received
     /// part is discarded.
-    pub fn receive_failed(&mut self, at: Time, id: EntryId) {
+    pub(crate) fn receive_failed(&mut self, at: Time, id: EntryId) {
         self.now = self.now.max(at);
         let fetch = self.transfer.fetch.as_ref();
         if fetch.is_some_and(|fetch| fetch.id() == Some(id)) {
@@ -336,8 +339,8 @@ impl<S: StateMachine> Replica<S> {
         }
     }
 
-    /// Reports that the snapshot of [`Output::FinishReceive`] is complete, verified and synced.
-    pub fn received(&mut self, at: Time, snapshot: SnapshotMeta) {
+    /// Reports that the snapshot of `SnapshotJob::FinishReceive` is complete, verified and synced.
+    pub(crate) fn received(&mut self, at: Time, snapshot: SnapshotMeta) {
         self.now = self.now.max(at);
         self.end_foreign_transfers();
         let id = snapshot.id;
@@ -386,13 +389,9 @@ impl<S: StateMachine> Replica<S> {
         if let Some(leader) = self.node.leader().filter(|leader| *leader != fetch.source)
             && let Some(report) = fetch.progress_report()
         {
-            let (session, body) = report.encode();
-            self.node.say(leader, session, body);
+            self.node.say(leader, Session::default(), report);
         }
-        while let Some(ticket) = fetch.ticket
-            && let Some(question) = fetch.question(now, &self.options)
-        {
-            let (session, body) = question.encode(ticket);
+        while let Some((session, body)) = fetch.question(now, &self.options) {
             self.node.say(fetch.source, session, body);
         }
     }

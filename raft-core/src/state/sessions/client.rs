@@ -7,7 +7,7 @@ use core::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::types::EntryId;
+use crate::primitives::EntryId;
 
 /// Number of commands in a session that may be without a reply at a time.
 ///

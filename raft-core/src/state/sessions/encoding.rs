@@ -14,8 +14,8 @@ use alloc::vec::Vec;
 use bytes::{Buf, BufMut, Bytes};
 
 use crate::codec::put_length;
+use crate::primitives::{EntryId, Index, Span, Term};
 use crate::state::image::{Image, ImageError, Sink, Source, read_exact};
-use crate::types::{EntryId, Index, Span, Term};
 
 use super::client::{SESSION_WINDOW, Sequence, SessionId};
 use super::table::{Answer, MARKS_MAX, REPLY_BYTES_MAX, Session, Sessions};

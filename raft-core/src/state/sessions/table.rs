@@ -16,7 +16,7 @@ use alloc::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::types::{EntryId, Index, Span};
+use crate::primitives::{EntryId, Index, Span};
 
 use super::client::{SESSION_WINDOW, Sequence, Serial, SessionId};
 

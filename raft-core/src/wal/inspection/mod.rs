@@ -3,12 +3,14 @@
 //! Invariant: nothing is written. The checksum of every synced record and block is verified, including those that a
 //! start does not read.
 
+pub(super) mod shared;
+
 use alloc::string::String;
 use alloc::vec::Vec;
 
 use crate::entry::Entry;
+use crate::primitives::{Boot, EntryId, HardState, Identity};
 use crate::snapshot::SnapshotMeta;
-use crate::types::{Boot, EntryId, HardState, Identity};
 use crate::wal::disk::{Disk, DiskError};
 use crate::wal::segments::chain::{Segment, open_chain};
 use crate::wal::segments::damage::check_torn;

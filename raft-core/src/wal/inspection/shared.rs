@@ -7,8 +7,8 @@ use alloc::boxed::Box;
 use alloc::vec;
 use alloc::vec::Vec;
 
-use crate::types::collections::IdMap;
-use crate::types::{GroupId, Index};
+use crate::collections::IdMap;
+use crate::primitives::{GroupId, Index};
 use crate::wal::disk::Disk;
 use crate::wal::segments::chain::{Segment, open_chain};
 use crate::wal::segments::error::{RecoveryError, damaged};
@@ -19,7 +19,7 @@ use crate::wal::shared::format::{Decoded, Operation, Slot, Write, decode_start};
 use crate::wal::shared::loading::{Keeping, Loaded};
 use crate::wal::shared::store::Store;
 
-use super::inspection::{
+use crate::wal::inspection::{
     InspectedFile, InspectedRecord, InspectedSegment, LogEnd, inspect_snapshots, read_segment,
 };
 

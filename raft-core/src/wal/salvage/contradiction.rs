@@ -4,7 +4,7 @@
 //! without committed entries (§5.4.1).
 
 use crate::log::TermRuns;
-use crate::types::{EntryId, Index, Term};
+use crate::primitives::{EntryId, Index, Term};
 
 use super::Base;
 use super::route::Route;

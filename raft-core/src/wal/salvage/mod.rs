@@ -15,13 +15,13 @@ mod store;
 
 use alloc::vec::Vec;
 
+use crate::collections::sort;
 use crate::log::TermRuns;
 use crate::membership::configuration::Configuration;
 use crate::membership::members::Members;
+use crate::primitives::{ClusterId, EntryId, Identity, Member};
 use crate::quorum::{self, Tally};
 use crate::snapshot::SnapshotMeta;
-use crate::types::collections::sort;
-use crate::types::{ClusterId, EntryId, Identity, Member};
 use crate::wal::disk::{Disk, DiskError};
 use crate::wal::segments::error::RecoveryError;
 use crate::wal::segments::state::State;

@@ -5,9 +5,9 @@
 
 use alloc::vec::Vec;
 
+use crate::collections::sort;
 use crate::log::TermRuns;
-use crate::types::collections::sort;
-use crate::types::{EntryId, Index, Term};
+use crate::primitives::{EntryId, Index, Term};
 
 /// One log, joined from pieces.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -96,7 +96,7 @@ fn first_of(piece: &TermRuns) -> Index {
 mod tests {
     use super::{Base, Part, Route, find_route};
     use crate::log::TermRuns;
-    use crate::types::{EntryId, Index};
+    use crate::primitives::{EntryId, Index};
     use alloc::vec::Vec;
 
     /// The base of a log without a snapshot.

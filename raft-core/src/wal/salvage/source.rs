@@ -9,11 +9,11 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
+use crate::collections::{map_of, sort_by};
 use crate::entry::Entry;
 use crate::log::TermRuns;
 use crate::membership::configuration::Configuration;
-use crate::types::collections::{map_of, sort_by};
-use crate::types::{EntryId, Identity, Index, Term};
+use crate::primitives::{EntryId, Identity, Index, Term};
 use crate::wal::disk::{Disk, DiskError};
 use crate::wal::segments::chain::{Segment, check_length, segment_of};
 use crate::wal::segments::error::{RecoveryError, damaged, missing_segment};

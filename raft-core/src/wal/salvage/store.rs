@@ -6,9 +6,9 @@ use alloc::vec::Vec;
 
 use crate::action::Persist;
 use crate::entry::Entry;
+use crate::primitives::{Boot, EntryId, HardState, Identity, PersistId, Term};
 use crate::snapshot::{SnapshotMark, SnapshotMeta};
 use crate::state::image::{ImageError, Sink};
-use crate::types::{Boot, EntryId, HardState, Identity, PersistId, Term};
 use crate::wal::disk::{Disk, DiskError};
 use crate::wal::segments::error::RecoveryError;
 use crate::wal::single::Wal;
@@ -21,7 +21,7 @@ use crate::wal::snapshots::store::SnapshotStore;
 use super::SalvageError;
 
 /// A new store that is being filled.
-pub(in crate::wal::tools) struct Store<D: Disk> {
+pub(in crate::wal) struct Store<D: Disk> {
     wal: Wal<D>,
     disk: D,
     boot: Boot,
@@ -38,7 +38,7 @@ const STEP_BYTES: u64 = 1 << 20;
 
 impl<D: Disk + Clone> Store<D> {
     /// Creates the log of an empty store that begins after `base`, in the highest term of the logs.
-    pub(in crate::wal::tools) fn begin(
+    pub(in crate::wal) fn begin(
         mut disk: D,
         identity: Identity,
         term: Term,
@@ -82,7 +82,7 @@ impl<D: Disk + Clone> Store<D> {
     }
 
     /// Writes a snapshot; the log begins after it.
-    pub(in crate::wal::tools) fn take(
+    pub(in crate::wal) fn take(
         &mut self,
         meta: &SnapshotMeta,
         write: &mut dyn FnMut(&mut dyn Sink) -> Result<(), ImageError>,
@@ -109,7 +109,7 @@ impl<D: Disk + Clone> Store<D> {
     }
 
     /// Makes everything durable and returns the last entry.
-    pub(in crate::wal::tools) fn finish(mut self) -> Result<EntryId, DiskError> {
+    pub(in crate::wal) fn finish(mut self) -> Result<EntryId, DiskError> {
         self.write(None)?;
         self.wal.close()?;
         Ok(self.last)

@@ -5,14 +5,14 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use crate::types::collections::{sort, sort_by};
+use crate::collections::{sort, sort_by};
 use crate::wal::disk::{Disk, DiskError};
 
 use super::error::{RecoveryError, damaged};
 use super::record::Seed;
 use super::segment::{HEADER_BYTES, Header, HeaderBytes, segment_name, segment_number};
 use super::witness;
-use crate::types::StorageId;
+use crate::primitives::StorageId;
 
 /// A segment and its header.
 #[derive(Clone, Copy, Debug)]

@@ -6,7 +6,7 @@ use alloc::string::String;
 
 use crate::codec::CODEC_ID;
 use crate::error::OptionsError;
-use crate::types::Identity;
+use crate::primitives::Identity;
 use crate::wal::disk::DiskError;
 
 use super::segment::{SHARED_VERSION, VERSION, segment_name};

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use crate::codec::{self, DecodeError};
 use crate::entry::Entry;
 use crate::membership::configuration::Configuration;
-use crate::types::{EntryId, HardState, Index};
+use crate::primitives::{EntryId, HardState, Index};
 
 use super::error::{RecoveryError, damaged};
 use super::range_crc::RangeCrc;

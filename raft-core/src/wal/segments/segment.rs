@@ -11,7 +11,9 @@ use crate::codec::CODEC_ID;
 use crate::entry::{Entry, Payload};
 use crate::log::TermRuns;
 use crate::membership::configuration::Configuration;
-use crate::types::{ClusterId, EntryId, GroupId, Identity, Index, Member, NodeId, StorageId, Term};
+use crate::primitives::{
+    ClusterId, EntryId, GroupId, Identity, Index, Member, NodeId, StorageId, Term,
+};
 
 use super::chain::Segment;
 use super::error::{RecoveryError, damaged};
@@ -273,7 +275,6 @@ impl Summary {
     }
 
     /// Adds the entries of the record at `offset`. Returns false if they do not fit the entries before them.
-    #[must_use]
     pub(crate) fn add(&mut self, offset: u64, entries: &[Entry]) -> bool {
         let Some(first) = entries.first().map(|entry| entry.id.index) else {
             return true;
@@ -347,7 +348,7 @@ impl Summary {
 mod tests {
     use super::{Summary, segment_name, segment_number};
     use crate::entry::{Entry, Payload};
-    use crate::types::EntryId;
+    use crate::primitives::EntryId;
 
     #[test]
     fn only_a_number_with_all_its_digits_names_a_segment() {

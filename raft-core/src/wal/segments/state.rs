@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 use crate::action::{CompactLog, Persist};
 use crate::codec;
 use crate::membership::configuration::Configuration;
+use crate::primitives::{Boot, EntryId, HardState, Identity};
 use crate::snapshot::{SnapshotMark, SnapshotMeta};
-use crate::types::{Boot, EntryId, HardState, Identity};
 
 use super::record::{Content, Kind, NewRecord};
 

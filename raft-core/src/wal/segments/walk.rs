@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use crate::codec;
 use crate::entry::{Entry, Payload};
-use crate::types::Index;
+use crate::primitives::Index;
 use crate::wal::disk::{Disk, DiskError};
 
 use super::error::{RecoveryError, damaged};

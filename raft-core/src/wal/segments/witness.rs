@@ -18,6 +18,11 @@ fn witness_name(number: u64) -> String {
     format!("{PREFIX}{number:020}")
 }
 
+/// Returns whether a file is the one that names the newest segment of a log.
+pub fn is_witness(name: &str) -> bool {
+    name.starts_with(PREFIX)
+}
+
 fn witnessed_number(name: &str) -> Option<u64> {
     parse_number(name.strip_prefix(PREFIX)?)
 }

@@ -13,7 +13,7 @@ use alloc::vec;
 use alloc::vec::Vec;
 
 use crate::entry::Entry;
-use crate::types::GroupId;
+use crate::primitives::GroupId;
 use crate::wal::disk::{Disk, DiskError};
 use crate::wal::segments::record::{Kind, NewRecord, record_size};
 use crate::wal::segments::segment::HEADER_BYTES;

@@ -19,7 +19,7 @@
 
 use alloc::vec::Vec;
 
-use crate::types::{Index, ReplicaId};
+use crate::primitives::{Index, ReplicaId};
 use crate::wal::disk::{Disk, DiskError, unless_full};
 use crate::wal::space::room::Room;
 

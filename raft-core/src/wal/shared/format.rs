@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::codec::{self, DecodeError};
 use crate::entry::Entry;
 use crate::membership::configuration::Configuration;
-use crate::types::{Boot, EntryId, GroupId, HardState, Identity, Index};
+use crate::primitives::{Boot, EntryId, GroupId, HardState, Identity, Index};
 use crate::wal::segments::error::{RecoveryError, damaged};
 use crate::wal::segments::record::{Control, Kind, NewRecord, Record, split_part};
 use crate::wal::segments::state::{Change, State};

@@ -6,7 +6,7 @@ use crate::action::{CompactLog, Persist, ReadLog};
 use crate::error::OptionsError;
 use crate::event::Input;
 use crate::node::Restored;
-use crate::types::{Identity, ReplicaId};
+use crate::primitives::{Identity, ReplicaId};
 
 /// The size of a segment is a multiple of this, the usual size of a block.
 const SEGMENT_UNIT_BYTES: u64 = 4 << 10;
@@ -91,7 +91,7 @@ pub enum SharedTask {
     /// Delete the store. Its tasks that wait for space are dropped, and later ones are ignored.
     Delete,
     /// Note whether the replica can take a snapshot, which all can at first. Those that cannot share one limit, so that they
-    /// leave space for the others. [`Replica::take_log_notice`](crate::replica::Replica::take_log_notice) returns this task.
+    /// leave space for the others. A replica reports that as [`Output::CanCompact`](crate::replica::Output::CanCompact).
     CanCompact(bool),
 }
 
@@ -105,7 +105,7 @@ pub enum SharedEvent {
     Refused(Identity),
     /// An input for a replica: `Persisted`, `PersistedAhead`, `LogRead`, `StorageFull` or `StorageAvailable`.
     Input(ReplicaId, Input),
-    /// The replica retains too much: call [`Replica::make_room`](crate::replica::Replica::make_room).
+    /// The replica retains too much: pass [`LaneEvent::RunningOut`](crate::wal::LaneEvent::RunningOut) to its `complete`.
     MakeRoom(ReplicaId),
     /// A deletion is durable.
     Deleted(ReplicaId),

@@ -14,9 +14,9 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
+use crate::collections::IdMap;
 use crate::entry::Entry;
-use crate::types::GroupId;
-use crate::types::collections::IdMap;
+use crate::primitives::GroupId;
 use crate::wal::disk::Disk;
 use crate::wal::segments::chain::{Chain, Segment};
 use crate::wal::segments::damage::{check_torn, known_synced};

@@ -32,8 +32,8 @@ use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 use core::fmt;
 
-use crate::types::group_map::GroupMap;
-use crate::types::{Boot, ReplicaId};
+use crate::collections::group_map::GroupMap;
+use crate::primitives::{Boot, ReplicaId};
 use crate::wal::disk::{Disk, DiskError, unless_full};
 use crate::wal::segments::stats::WalStats;
 
@@ -203,11 +203,13 @@ impl<D: Disk> SharedWal<D> {
     }
 
     /// Returns the counters of this log since it was opened.
+    #[doc(hidden)]
     pub const fn stats(&self) -> WalStats {
         self.files.stats
     }
 
     /// Returns the space that the log takes.
+    #[doc(hidden)]
     pub fn space(&self) -> SharedSpace {
         SharedSpace {
             file_bytes: self.files.bytes + self.files.spare_bytes(),

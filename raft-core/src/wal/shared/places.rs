@@ -7,7 +7,7 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
 use crate::log::TermRuns;
-use crate::types::Index;
+use crate::primitives::Index;
 
 use super::format::Place;
 
@@ -208,7 +208,7 @@ fn uncount(place: Place, bytes: &mut u64, usage: &mut Usage) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::{EntryId, Term};
+    use crate::primitives::{EntryId, Term};
 
     /// The places of a log, beside the same ones in a plain list.
     struct Compared {

@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 use crate::action::ReadLog;
 use crate::entry::Entry;
 use crate::event::{Input, LogReadOutcome};
-use crate::types::{Index, ReplicaId};
+use crate::primitives::{Index, ReplicaId};
 use crate::wal::disk::{Disk, DiskError};
 
 use super::files::Files;

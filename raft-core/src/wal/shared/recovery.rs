@@ -12,10 +12,10 @@ use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 
+use crate::collections::IdMap;
+use crate::collections::group_map::GroupMap;
 use crate::node::Restored;
-use crate::types::collections::IdMap;
-use crate::types::group_map::GroupMap;
-use crate::types::{Boot, ClusterId, GroupId, Identity, Member, NodeId, StorageId};
+use crate::primitives::{Boot, ClusterId, GroupId, Identity, Member, NodeId, StorageId};
 use crate::wal::creation::create_log;
 use crate::wal::disk::{Disk, DiskError, block_of, unless_full};
 use crate::wal::segments::chain::{Chain, open_chain, read_header, remove_segments};

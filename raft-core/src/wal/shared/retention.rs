@@ -4,7 +4,7 @@
 //!
 //! Invariant: a warning is due before commands are refused, but only after replicas were asked to make room.
 
-use crate::types::ReplicaId;
+use crate::primitives::ReplicaId;
 use crate::wal::disk::Disk;
 
 use super::{SharedWal, SharedWalOptions};
@@ -16,7 +16,7 @@ const MARGIN_DIVISOR: u64 = 5;
 
 impl<D: Disk> SharedWal<D> {
     /// Returns each store with the size of the records that it retains, in the order of their groups. The sizes change only
-    /// together with [`WalStats::bytes`](crate::wal::WalStats::bytes).
+    /// together with the size of the log.
     pub fn store_sizes(&self) -> impl Iterator<Item = (ReplicaId, u64)> {
         let stores = self.stores.values();
         stores.map(|store| (store.id(self.head.boot), store.places.bytes))

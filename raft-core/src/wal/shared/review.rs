@@ -10,7 +10,7 @@
 
 use alloc::vec::Vec;
 
-use crate::types::{GroupId, Span, Time};
+use crate::primitives::{GroupId, Span, Time};
 use crate::wal::disk::{Disk, DiskError};
 
 use super::{SharedEvent, SharedWal};

@@ -11,7 +11,7 @@ use crate::entry::{Entry, Payload, check_run};
 use crate::log::TermRuns;
 use crate::membership::configuration::Configuration;
 use crate::node::Restored;
-use crate::types::{Boot, ClusterId, Identity, Index, ReplicaId, StorageId, Term};
+use crate::primitives::{Boot, ClusterId, Identity, Index, ReplicaId, StorageId, Term};
 use crate::wal::segments::segment::before;
 use crate::wal::segments::state::{Change, State};
 
@@ -121,7 +121,6 @@ impl Store {
     ///
     /// It runs for each write that was just appended, and for those in the newest segment at a start. Returns false if the write
     /// does not fit the store, with a part of it possibly applied. The first caller then panics, and the second reports damage.
-    #[must_use]
     pub(super) fn follow(&mut self, write: &Write, entries: &[Entry]) -> bool {
         if let Some(hard_state) = write.hard_state {
             // A store without a cluster may join one with a lower term than that of the last leader it heard.

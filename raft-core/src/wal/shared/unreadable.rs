@@ -9,8 +9,8 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
-use crate::types::collections::{IdMap, set_of};
-use crate::types::{GroupId, Span, Time};
+use crate::collections::{IdMap, set_of};
+use crate::primitives::{GroupId, Span, Time};
 use crate::wal::disk::DiskError;
 
 use super::format::Place;

@@ -10,15 +10,17 @@ use alloc::vec::Vec;
 use core::fmt;
 
 use crate::event::Input;
-use crate::types::StorageId;
+use crate::primitives::StorageId;
 use crate::wal::disk::{Disk, DiskError, unless_full};
 use crate::wal::space::backlog::{Backlog, Step, Stored};
 use crate::wal::space::room::Room;
 
 use super::Wal;
+use super::event::LaneEvent;
 use super::task::LogTask;
 
-/// A [`Wal`] with the tasks that wait for it, and with a reserve for a full disk.
+/// A [`Wal`] with the tasks that wait for it, and with a reserve for a full disk. A
+/// An [`Engine`](crate::engine::Engine) makes the following calls for you.
 ///
 /// [`push`](Self::push) any number of tasks, then call [`sync`](Self::sync), and pass its events on. Repeat that at once while
 /// [`has_work`](Self::has_work). Call [`maintain`](Self::maintain) between syncs until the lane
@@ -78,26 +80,6 @@ enum Attempt {
     NoSpace,
     /// The task stays at the front of the queue, until after the next sync or until there is space.
     Later,
-}
-
-/// A result of a [`LogLane`] for the driver.
-#[derive(Debug)]
-#[non_exhaustive]
-pub enum LaneEvent {
-    /// An input for the replica: `Persisted`, `PersistedAhead` or `Wiped`.
-    Input(Input),
-    /// There is no space for another segment and the next snapshot: call
-    /// [`Replica::make_room`](crate::replica::Replica::make_room). Writes go on until the current segment is full.
-    RunningOut,
-    /// Commands wait until this many bytes are free: report `Input::StorageFull`. It is repeated when the number changes.
-    ///
-    /// With a `SnapshotBackoff`, report the result of [`log_needs(Some(bytes))`](crate::replica::SnapshotBackoff::log_needs) instead.
-    Full(u64),
-    /// The disk has space again, after one of the two events above: report `Input::StorageAvailable`.
-    ///
-    /// With a `SnapshotBackoff`, report the result of [`log_needs(None)`](crate::replica::SnapshotBackoff::log_needs) instead: a
-    /// snapshot may still lack space.
-    Available,
 }
 
 impl<D: Disk> LogLane<D> {

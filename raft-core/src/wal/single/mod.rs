@@ -3,10 +3,12 @@
 //! Read first: `docs/wal-format.md`, which describes every byte, and `docs/wal-recovery.md` for every crash window.
 
 mod compaction;
+pub(super) mod event;
 mod growth;
 pub(super) mod lane;
 mod next_segment;
 pub(super) mod options;
+mod read_ahead;
 mod reading;
 pub(super) mod rebuilt;
 pub(super) mod recovery;
@@ -14,6 +16,7 @@ mod rotation;
 mod snapshot_space;
 pub(super) mod task;
 mod wipe;
+pub(super) mod worker;
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
@@ -22,7 +25,7 @@ use alloc::vec::Vec;
 use crate::action::Persist;
 use crate::entry::Entry;
 use crate::membership::configuration::Configuration;
-use crate::types::{ClusterId, HardState, Identity, Index};
+use crate::primitives::{ClusterId, HardState, Identity, Index};
 use crate::wal::creation::create_log;
 use crate::wal::disk::{Disk, DiskError};
 use crate::wal::segments::chain::Segment;
@@ -124,6 +127,7 @@ impl<D: Disk> Wal<D> {
     }
 
     /// Returns the counters of this log since it was opened.
+    #[doc(hidden)]
     pub const fn stats(&self) -> WalStats {
         self.stats
     }

@@ -9,7 +9,7 @@ use alloc::vec::Vec;
 use crate::action::ReadLog;
 use crate::entry::Entry;
 use crate::event::LogReadOutcome;
-use crate::types::Index;
+use crate::primitives::Index;
 use crate::wal::disk::{Disk, DiskError};
 use crate::wal::segments::record::{Kind, Record};
 use crate::wal::segments::segment::segment_name;

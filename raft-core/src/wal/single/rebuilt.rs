@@ -8,7 +8,7 @@ use crate::entry::Entry;
 use crate::log::TermRuns;
 use crate::membership::configuration::Configuration;
 use crate::node::Restored;
-use crate::types::{EntryId, Identity, Index};
+use crate::primitives::{EntryId, Identity, Index};
 use crate::wal::disk::Disk;
 use crate::wal::segments::chain::Segment;
 use crate::wal::segments::error::{RecoveryError, damaged};

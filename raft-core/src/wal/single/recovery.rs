@@ -8,10 +8,10 @@ use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use crate::collections::map_of;
 use crate::membership::configuration::Configuration;
 use crate::node::Restored;
-use crate::types::collections::map_of;
-use crate::types::{Boot, ClusterId, EntryId, Identity, Index};
+use crate::primitives::{Boot, ClusterId, EntryId, Identity, Index};
 use crate::wal::creation::FRESH_NAME;
 use crate::wal::disk::{Disk, DiskError, block_of, unless_full};
 use crate::wal::segments::chain::{Chain, Segment, open_chain, read_header, remove_segments};

@@ -3,7 +3,7 @@
 //! Invariant: a segment is sealed and synced before the next one is named, and the next one begins with the whole
 //! state of the store, without its entries.
 
-use crate::types::Identity;
+use crate::primitives::Identity;
 use crate::wal::disk::{Disk, DiskError};
 use crate::wal::segments::chain::check_files;
 use crate::wal::segments::current::Current;

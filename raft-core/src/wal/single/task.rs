@@ -5,7 +5,7 @@
 use alloc::collections::VecDeque;
 
 use crate::action::{CompactLog, Persist};
-use crate::types::StorageId;
+use crate::primitives::StorageId;
 use crate::wal::disk::{Disk, DiskError};
 use crate::wal::space::room::Room;
 

@@ -5,7 +5,7 @@
 //! afterwards, at the latest by the next start. The new store reuses none of them, because they still hold entries.
 
 use crate::membership::configuration::Configuration;
-use crate::types::{ClusterId, Identity, Index, Member, StorageId};
+use crate::primitives::{ClusterId, Identity, Index, Member, StorageId};
 use crate::wal::disk::{Disk, DiskError, no_retry};
 use crate::wal::segments::segment::{Beginning, Link};
 use crate::wal::segments::state::State;

@@ -110,8 +110,8 @@ mod tests {
     use alloc::vec::Vec;
 
     use super::Arrival;
+    use crate::primitives::{EntryId, Term};
     use crate::snapshot::SnapshotMeta;
-    use crate::types::{EntryId, Term};
     use crate::wal::snapshots::file::{BLOCK_BYTES, BLOCK_HEADER_BYTES, Scan, encode_header};
 
     /// Sizes of the pieces in which the file arrives.

@@ -4,18 +4,17 @@
 //! the block's number, so a reader verifies each byte before it returns it. The trailer holds the length and a
 //! checksum of the whole file.
 
-use alloc::format;
 use alloc::string::{String, ToString};
-use alloc::vec;
 use alloc::vec::Vec;
+use alloc::{format, vec};
 use core::fmt;
 
 use bytes::Buf;
 use crc32fast::Hasher;
 
 use crate::codec::{self, CODEC_ID};
+use crate::primitives::EntryId;
 use crate::snapshot::SnapshotMeta;
-use crate::types::EntryId;
 use crate::wal::disk::Disk;
 use crate::wal::segments::walk::read_range;
 

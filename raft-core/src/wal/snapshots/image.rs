@@ -4,9 +4,9 @@ use alloc::string::ToString;
 use alloc::vec;
 use alloc::vec::Vec;
 
+use crate::primitives::EntryId;
 use crate::snapshot::SnapshotMeta;
 use crate::state::image::{ImageError, Sink, Source};
-use crate::types::EntryId;
 use crate::wal::disk::{Disk, DiskError};
 
 use super::error::SnapshotError;

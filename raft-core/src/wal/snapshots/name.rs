@@ -3,7 +3,7 @@
 use alloc::format;
 use alloc::string::String;
 
-use crate::types::{EntryId, Index, Term};
+use crate::primitives::{EntryId, Index, Term};
 use crate::wal::segments::segment::parse_number;
 
 /// The state of a snapshot file, shown by the extension of its name.

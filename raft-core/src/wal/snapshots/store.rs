@@ -7,11 +7,11 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
+use crate::collections::sort;
+use crate::primitives::EntryId;
 use crate::snapshot::SnapshotMeta;
 use crate::state::context::{ImageContext, read_in};
 use crate::state::image::{Image, ImageError, Sink};
-use crate::types::EntryId;
-use crate::types::collections::sort;
 use crate::wal::disk::{Disk, DiskError, no_retry};
 
 use super::arrival::Arrival;
@@ -83,18 +83,24 @@ impl<D: Disk> SnapshotStore<D> {
         let found = list(&mut disk)?;
         let newest = found.iter().filter(|(_, stage)| *stage == Stage::Receiving);
         let newest = newest.map(|(id, _)| *id).max();
-        let mut store = Self {
-            disk,
-            receiving: None,
-            left_bytes: 0,
-            context: None,
-        };
+        let mut store = Self::beside(disk);
         store.remove_where(|id, stage| match stage {
             Stage::Whole => false,
             Stage::Taking => true,
             Stage::Receiving => Some(id) != newest,
         })?;
         Ok(store)
+    }
+
+    /// Uses a directory in which another store may be writing, for example to store a verdict. It
+    /// removes nothing.
+    pub const fn beside(disk: D) -> Self {
+        Self {
+            disk,
+            receiving: None,
+            left_bytes: 0,
+            context: None,
+        }
     }
 
     /// Refuses new snapshots that leave less than this free, so that a [`SharedWal`](crate::wal::SharedWal) on the same disk can
@@ -107,6 +113,11 @@ impl<D: Disk> SnapshotStore<D> {
     /// [`Replica::image_context`](crate::replica::Replica::image_context).
     pub fn set_image_context(&mut self, context: Option<ImageContext>) {
         self.context = context;
+    }
+
+    /// Returns whether its disk [is closed](Disk::is_closed).
+    pub(crate) fn is_closed(&self) -> bool {
+        self.disk.is_closed()
     }
 
     /// Returns whether this much more can be written.

@@ -6,7 +6,7 @@
 use alloc::format;
 use alloc::string::String;
 
-use crate::types::{Index, StorageId};
+use crate::primitives::{Index, StorageId};
 use crate::wal::disk::{Disk, DiskError};
 
 use super::store::SnapshotStore;
@@ -19,7 +19,7 @@ fn prefix_of(store: StorageId) -> String {
 }
 
 impl<D: Disk> SnapshotStore<D> {
-    /// Durably stores the result of [`Replica::verdict`](crate::replica::Replica::verdict) for the replica of a store.
+    /// Durably stores the [verdict](crate::replica::SnapshotJob::StoreVerdict) about the replica of a store.
     ///
     /// # Errors
     ///
@@ -45,7 +45,7 @@ impl<D: Disk> SnapshotStore<D> {
     }
 
     /// Returns the verdict that is stored for the replica of a store, for
-    /// [`Replica::recall_verdict`](crate::replica::Replica::recall_verdict).
+    /// [`ReplicaOptions::stored_verdict`](crate::replica::ReplicaOptions::stored_verdict).
     ///
     /// # Errors
     ///

@@ -16,8 +16,8 @@ use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 
 use crate::action::{CompactLog, Persist};
+use crate::primitives::{Index, PersistId};
 use crate::snapshot::SnapshotMark;
-use crate::types::{Index, PersistId};
 use crate::wal::disk::DiskError;
 
 use super::room::{Room, is_command};

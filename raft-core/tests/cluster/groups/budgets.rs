@@ -286,3 +286,52 @@ fn a_state_machine_that_hangs_while_it_waits_for_a_permit_does_not_keep_it() {
     let third = world.request(1, 3, Replica::snapshot);
     assert_eq!(world.reply(third), Ok(0));
 }
+
+/// The memory that counts for an event of a journal: its place, its key, and a small value.
+const EVENT_BYTES: usize = 512 + "value".len() + 1;
+
+/// Returns a host with three groups, which have room for 2 events each, and share room for 12.
+fn with_shared_events() -> World {
+    let world = World::with(1, |_, program| {
+        program.event_bytes_max = 2 * EVENT_BYTES;
+        program.host.shared_event_bytes = 12 * EVENT_BYTES;
+    });
+    world.with_groups(3, &[1])
+}
+
+fn emit(world: &mut World, group: u64, count: u64) {
+    for value in 0..count {
+        world
+            .write(1, group, value)
+            .expect("the group has a leader");
+    }
+}
+
+fn kept_events(world: &World, group: u64) -> usize {
+    let log = world.replica(1, group).event_log();
+    log.expect("a journal emits events").bytes() / EVENT_BYTES
+}
+
+#[test]
+fn the_largest_borrower_loses_events_even_if_it_is_idle() {
+    let mut world = with_shared_events();
+    let kept = |world: &World| [1, 2, 3].map(|group| kept_events(world, group));
+    emit(&mut world, 1, 20);
+    assert_eq!(kept(&world), [14, 0, 0]);
+    emit(&mut world, 2, 5);
+    assert_eq!(kept(&world), [11, 5, 0]);
+
+    // A flood takes nothing from a group within its equal share.
+    emit(&mut world, 3, 50);
+    let [first, second, third] = kept(&world);
+    assert_eq!((first.min(third), second, first.max(third)), (6, 5, 7));
+}
+
+#[test]
+fn a_deleted_replica_returns_the_memory_of_its_events() {
+    let mut world = with_shared_events();
+    emit(&mut world, 1, 20);
+    world.delete(1, 1, true).unwrap();
+    emit(&mut world, 2, 20);
+    assert_eq!(kept_events(&world, 2), 14);
+}

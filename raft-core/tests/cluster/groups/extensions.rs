@@ -1,7 +1,7 @@
-//! The carrier of extensions in `docs/peer-protocol.md` has no effect on a receiver without them.
+//! The extension messages of `docs/peer-protocol.md` have no effect on a receiver without extensions.
 
 use raft_core::groups::{GroupsInput, Packet};
-use raft_core::replica::{Output, Replica};
+use raft_core::replica::{Output, Replica, SnapshotDone, SnapshotJob};
 use raft_core::{
     Action, Body, Boot, Bytes, ClusterId, Configuration, EntryId, Envelope, Event, GroupId,
     Identity, Index, Input, Member, Node, NodeId, Options, Restored, Session, Status, StorageId,
@@ -19,17 +19,17 @@ const SNAPSHOT: EntryId = EntryId {
 
 /// Returns an offer, an answer, and the longest message of an extension. Each comes with an earlier,
 /// the same and a later term than the receiver's.
-fn carriers(from: Identity, boot: Boot, receiver: &Status<'_>) -> Vec<Envelope> {
+fn extension_messages(from: Identity, boot: Boot, receiver: &Status<'_>) -> Vec<Envelope> {
     let stamp = 5_u64.to_le_bytes();
     let supported = 0b10_u64.to_le_bytes();
     let offer = [&[0, 0][..], &stamp].concat();
     let answer = [&[0, 1][..], &stamp, &supported].concat();
     let longest = vec![63; 1_024];
 
-    let mut carriers = Vec::new();
+    let mut messages = Vec::new();
     for bytes in [offer, answer, longest].map(Bytes::from) {
         for term in [Term(0), receiver.term, receiver.term.next()] {
-            carriers.push(Envelope {
+            messages.push(Envelope {
                 from,
                 boot,
                 to: receiver.identity.member,
@@ -48,7 +48,7 @@ fn carriers(from: Identity, boot: Boot, receiver: &Status<'_>) -> Vec<Envelope> 
             });
         }
     }
-    carriers
+    messages
 }
 
 fn identity(node: u64) -> Identity {
@@ -120,51 +120,51 @@ fn step(replica: &mut Replica<Journal>, first: Event) -> Vec<Output<Journal>> {
 }
 
 #[track_caller]
-fn check_replica_ignores_carriers(replica: &mut Replica<Journal>) {
+fn check_replica_ignores_extension_messages(replica: &mut Replica<Journal>) {
     let state = |replica: &Replica<Journal>| {
         let status = replica.status();
-        format!("{status:?} {:?}", replica.receiving())
+        format!("{status:?} {:?}", replica.diagnostics().receiving)
     };
     let before = state(replica);
-    for carrier in carriers(identity(2), Boot(1), &replica.status()) {
-        let outputs = step(replica, arrival(carrier));
+    for message in extension_messages(identity(2), Boot(1), &replica.status()) {
+        let outputs = step(replica, arrival(message));
         assert!(outputs.is_empty(), "{outputs:?}");
     }
     assert_eq!(state(replica), before);
 }
 
 #[test]
-fn a_carrier_survives_the_codec() {
+fn an_extension_message_survives_the_codec() {
     let node = Node::new(Time(0), Options::default(), restored(), 0).unwrap();
-    for carrier in carriers(identity(2), Boot(1), &node.status()) {
+    for message in extension_messages(identity(2), Boot(1), &node.status()) {
         let mut frame = Vec::new();
-        codec::encode_control(&carrier, &mut frame);
-        codec::encode_bulk(&carrier.body, &mut frame);
-        assert_eq!(codec::decode_envelope(&frame.into()).as_ref(), Ok(&carrier));
-        check_round_trip(&Packet::Group(carrier.into()));
+        codec::encode_control(&message, &mut frame);
+        codec::encode_bulk(&message.body, &mut frame);
+        assert_eq!(codec::decode_envelope(&frame.into()).as_ref(), Ok(&message));
+        check_round_trip(&Packet::Group(message.into()));
     }
 }
 
 #[test]
-fn a_node_ignores_a_carrier() {
+fn a_node_ignores_an_extension_message() {
     let mut node = Node::new(Time(0), Options::default(), restored(), 0).unwrap();
     node.step(arrival(snapshot_offer()));
     assert_eq!(node.status().leader, Some(identity(2).member));
 
     let before = format!("{:?}", node.status());
-    for carrier in carriers(identity(2), Boot(1), &node.status()) {
-        let actions = node.step(arrival(carrier));
+    for message in extension_messages(identity(2), Boot(1), &node.status()) {
+        let actions = node.step(arrival(message));
         assert!(actions.is_empty(), "{actions:?}");
     }
     assert_eq!(format!("{:?}", node.status()), before);
 }
 
 #[test]
-fn a_replica_ignores_a_carrier_even_from_the_source_of_its_snapshot() {
+fn a_replica_ignores_an_extension_message_even_from_the_source_of_its_snapshot() {
     let machine = Journal::default();
     let mut replica = Replica::new(Time(0), Options::default(), restored(), machine, 0).unwrap();
     step(&mut replica, event(Input::Tick));
-    check_replica_ignores_carriers(&mut replica);
+    check_replica_ignores_extension_messages(&mut replica);
 
     // The replica waits for the first part, which may be of any snapshot.
     let first = step(&mut replica, arrival(snapshot_offer()));
@@ -183,23 +183,23 @@ fn a_replica_ignores_a_carrier_even_from_the_source_of_its_snapshot() {
         };
         arrival(message(request.unwrap(), body))
     };
-    check_replica_ignores_carriers(&mut replica);
+    check_replica_ignores_extension_messages(&mut replica);
 
     // It has stored the first half.
     step(&mut replica, part(&first, 0));
-    replica.receive_begun(Time(0), SNAPSHOT, 0);
+    replica.complete(Time(0), SnapshotDone::ReceiveBegun(SNAPSHOT, 8, Ok(0)));
     let second = step(&mut replica, event(Input::Tick));
-    assert!(replica.receiving().is_some());
-    check_replica_ignores_carriers(&mut replica);
+    assert!(replica.diagnostics().receiving.is_some());
+    check_replica_ignores_extension_messages(&mut replica);
 
     let outputs = step(&mut replica, part(&second, 4));
     let is_second_half =
-        |output: &Output<Journal>| matches!(output, Output::WriteChunk { offset: 4, .. });
+        |output: &Output<Journal>| matches!(output, Output::Job(SnapshotJob::Receive(_, 4, _)));
     assert!(outputs.iter().any(is_second_half), "{outputs:?}");
 }
 
 #[test]
-fn a_carrier_wakes_no_idle_group_and_takes_no_permit_or_budget() {
+fn an_extension_message_wakes_no_idle_group_and_takes_no_permit_or_budget() {
     let mut world = World::with(3, |_, program| program.host.snapshots_received_max = 1)
         .with_groups(2, &[1, 2]);
     let state = |world: &World, host| {
@@ -215,8 +215,8 @@ fn a_carrier_wakes_no_idle_group_and_takes_no_permit_or_budget() {
     for (from, to) in [(1, 2), (2, 1)] {
         let before = state(&world, to);
         let sender = world.status(from, 1);
-        for carrier in carriers(sender.identity, sender.boot, &world.status(to, 1)) {
-            world.handle(to, GroupsInput::Receive(Packet::Group(carrier.into())));
+        for message in extension_messages(sender.identity, sender.boot, &world.status(to, 1)) {
+            world.handle(to, GroupsInput::Receive(Packet::Group(message.into())));
         }
         assert!(world.is_silent());
         assert_eq!(state(&world, to), before);
@@ -226,8 +226,8 @@ fn a_carrier_wakes_no_idle_group_and_takes_no_permit_or_budget() {
     world.attach(1, 1, 3).unwrap();
     world.settle();
     let sender = world.status(1, 1);
-    for carrier in carriers(sender.identity, sender.boot, &world.status(3, 1)) {
-        world.handle(3, GroupsInput::Receive(Packet::Group(carrier.into())));
+    for message in extension_messages(sender.identity, sender.boot, &world.status(3, 1)) {
+        world.handle(3, GroupsInput::Receive(Packet::Group(message.into())));
     }
     world.attach(1, 2, 3).unwrap();
 }

@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use raft_core::groups::{Groups, GroupsInput, GroupsOptions, GroupsOutput, ReplicaId, Roster};
 use raft_core::replica::{
-    Applied, FirstSnapshot, ImportOptions, Outbox, Output, Replica, Serde, SnapshotTable,
-    StateMachine, TableSnapshots,
+    Applied, FirstSnapshot, ImportOptions, Outbox, Output, Replica, ReplicaOptions, Serde,
+    SnapshotJob, SnapshotTable, StateMachine, TableSnapshots,
 };
 use raft_core::{
-    Action, Bytes, Configuration, Entry, EntryId, GroupId, Identity, Input, NodeId, Options, Span,
-    StoreState, Time,
+    Action, Bytes, Configuration, Entry, EntryId, GroupId, Identity, Index, Input, NodeId, Options,
+    Span, StoreState, Time,
 };
 
 /// The only command that needs version 1.
@@ -98,9 +98,13 @@ pub(super) struct Program {
     pub(super) lacks_space: bool,
     pub(super) defers_calls: bool,
     pub(super) records: bool,
+    /// Whether its replicas start with their stored verdicts.
+    pub(super) recalls_verdicts: bool,
     /// Whether it offers each input to `Groups::hold_back` first.
     pub(super) holds_back: bool,
     pub(super) compare_interval: Span,
+    /// The memory for events that each replica has for itself.
+    pub(super) event_bytes_max: usize,
     /// Whether its state machines add a value of their own after each command.
     pub(super) is_faulty: bool,
 }
@@ -174,16 +178,17 @@ impl Store {
             is_faulty: program.is_faulty,
             ..Journal::default()
         };
-        let mut replica =
-            Replica::new(at, program.replica, restored, machine, program.seed).unwrap();
-        if program.defers_calls {
-            replica.defer_calls();
-        }
-        replica.compare_states(program.compare_interval);
-        if program.records {
-            replica.record(1 << 20);
-        }
-        replica
+        let Ok(stored_verdict) = TableSnapshots::stored_verdict(&mut self.table, store);
+        let options = ReplicaOptions {
+            stored_verdict: stored_verdict.filter(|_| program.recalls_verdicts),
+            defers_calls: program.defers_calls,
+            compare_interval: program.compare_interval,
+            event_bytes_max: program.event_bytes_max,
+            recording_bytes_max: if program.records { 1 << 20 } else { 0 },
+            contains_panics: false,
+            ..program.replica.into()
+        };
+        Replica::new(at, options, restored, machine, program.seed).unwrap()
     }
 
     fn perform(&mut self, action: &Action) -> Option<Input> {
@@ -235,6 +240,13 @@ impl Host {
         self.groups = Some(groups);
     }
 
+    /// Stores a verdict about the replica of a group, although no comparison has found it.
+    pub(super) fn store_verdict(&mut self, group: u64, index: Index) {
+        let store = self.stores.get_mut(&GroupId(group)).unwrap();
+        let job = SnapshotJob::<Serde<()>>::StoreVerdict(store.opened.unwrap().store, Some(index));
+        let Ok(_) = store.snapshots.run(job, &mut store.table);
+    }
+
     /// Does some work, and reports its completion. It does so even for a replica that is gone, but touches no store then.
     pub(super) fn perform(&mut self, at: Time, work: GroupsOutput<Journal>) {
         let Some(groups) = &mut self.groups else {
@@ -251,6 +263,7 @@ impl Host {
                 };
                 input.map(|input| GroupsInput::Replica(id, input))
             }
+            GroupsOutput::Replica(_, Output::CanCompact(_) | Output::Notice(_)) => None,
             GroupsOutput::Snapshot(id, job) => {
                 let Ok(done) = match opened(stores, id) {
                     Some(store) => store.snapshots.run(job, &mut store.table),

@@ -3,7 +3,8 @@
 use raft_core::groups::{GroupsInput, GroupsOutput, Packet};
 use raft_core::record::{Occasion, Recording};
 use raft_core::replica::{Filter, Position, RequestError, WatchRefusal};
-use raft_core::{Index, Input, MemberChange, MembershipChange, NodeId, Rejection, Span};
+use raft_core::wal::LaneEvent;
+use raft_core::{Index, Input, MemberChange, MembershipChange, NodeId, Rejection, Span, Time};
 
 use super::scenarios;
 use super::world::World;
@@ -281,8 +282,9 @@ fn recordings_of_hosted_replicas_replay_exactly() {
     world.settle();
     for (host, group) in [(1, 1), (2, 1), (3, 1), (4, 1), (2, 2), (3, 3), (2, 4)] {
         let replica = world.replica(host, group);
-        let file = replica.recording(&Occasion::new("a test", world.now, 0));
-        let recording = Recording::read(&file.unwrap().concat().into()).unwrap();
+        let occasion = Occasion::new("a test", world.now, 0);
+        let (_, parts) = replica.recording(&occasion, Time(0)).unwrap();
+        let recording = Recording::read(&parts.concat().into()).unwrap();
         let mut replay = recording.replay();
         assert!(replay.all(|step| step.is_same), "host {host}");
         let (found, expected) = (replay.node().status(), replica.status());
@@ -351,7 +353,7 @@ fn an_idle_leader_offers_no_snapshot_behind_a_link_that_is_down() {
     assert_eq!(world.write(leader, 1, 7), Ok(1));
     world.run(5_000);
     world.request(leader, 1, |replica, at, request| {
-        replica.make_room(at);
+        replica.complete(at, LaneEvent::RunningOut);
         replica.snapshot(at, request);
     });
     world.settle();

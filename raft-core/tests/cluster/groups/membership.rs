@@ -57,7 +57,7 @@ fn only_a_host_that_knows_the_agreed_version_is_attached() {
         world.restart(3);
         assert_eq!(world.attach(at, 1, 3), Ok(()));
         world.settle();
-        assert_eq!(world.replica(3, 1).agreed_version(), 1);
+        assert_eq!(world.replica(3, 1).agreed_versions().commands, 1);
     }
 }
 

@@ -18,7 +18,6 @@ mod links;
 mod live_procedures;
 mod membership;
 mod nodes;
-mod notifications;
 mod overlapping_procedures;
 mod packets;
 mod permits;

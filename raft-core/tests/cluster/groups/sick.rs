@@ -1,7 +1,7 @@
 //! Hosts and replicas that are half alive, and work that comes in bulk: neither stops the healthy groups.
 
 use raft_core::groups::{GroupsError, GroupsOutput, Packet};
-use raft_core::replica::{Replica, SnapshotJob};
+use raft_core::replica::{Replica, ReplicaInput, SnapshotJob};
 use raft_core::{Body, Index, Quota, Rejection, RequestId, Span};
 use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng, SeedableRng};
@@ -142,7 +142,9 @@ fn a_hanging_task_loses_its_permit_and_its_late_image_waits_for_a_new_one() {
 }
 
 fn pause_image(world: &mut World, group: u64, pause: Span) {
-    world.request(1, group, |replica, _, _| replica.set_image_pause(pause));
+    world.request(1, group, |replica, at, _| {
+        replica.report(at, ReplicaInput::ImagePaused(pause))
+    });
     world.run(10);
 }
 

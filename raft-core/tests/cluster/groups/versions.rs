@@ -18,7 +18,7 @@ fn upgrade(program: &mut Program) {
 }
 
 fn agreed(world: &World, group: u64) -> u32 {
-    world.replica(1, group).agreed_version()
+    world.replica(1, group).agreed_versions().commands
 }
 
 #[test]
@@ -37,7 +37,11 @@ fn a_new_group_begins_with_what_its_oldest_founder_knows() {
             program.version = 2 - u32::from(host == old)
         });
         let world = world.with_groups(1, &[1, 2, 3]);
-        assert_eq!(world.replica(old, 1).agreed_version(), 1, "host {old}");
+        assert_eq!(
+            world.replica(old, 1).agreed_versions().commands,
+            1,
+            "host {old}"
+        );
     }
 }
 
@@ -175,7 +179,7 @@ fn followers_learn_of_an_agreement_within_two_heartbeats() {
     });
     world.reply(request).unwrap();
     world.run(100);
-    assert!((1..=3).all(|host| world.replica(host, 1).agreed_version() == 1));
+    assert!((1..=3).all(|host| world.replica(host, 1).agreed_versions().commands == 1));
 }
 
 /// Restores a group on the first host, as a cluster of one.

@@ -102,7 +102,9 @@ fn its_requests_end_an_outdated_verdict() {
     world.lose(|work| work.host == 3 && matches!(work.body(), Some(Body::StateHash { .. })));
     world.restart(3);
     world.run(10_000);
-    assert!(!world.replica(3, 1).is_wrong() && world.replica(1, 1).divergence().is_some());
+    assert!(
+        !world.replica(3, 1).is_wrong() && world.replica(1, 1).diagnostics().divergence.is_some()
+    );
     world.heal();
     assert_eq!(world.read(3, 1), Ok(1));
 }
@@ -136,7 +138,7 @@ fn it_is_not_chosen_as_a_successor() {
         world.host(2).program.replica.priority = 0;
         world.restart(2);
         world.run(1_000);
-        assert!(world.leaders(1) == [1] && world.replica(1, 1).divergence().is_some());
+        assert!(world.leaders(1) == [1] && world.replica(1, 1).diagnostics().divergence.is_some());
         world.request(1, 1, |replica, at, request| {
             let input = Input::TransferLeadership { request, to };
             replica.handle(Event { at, input });
@@ -153,8 +155,8 @@ fn with_its_stored_verdict_it_answers_no_query_after_a_restart_of_all_members() 
     // No verdict is lost, but hashes take a while, as those of a large state do.
     world.hold(|work| matches!(work.body(), Some(Body::StateHash { .. })));
     ALL.iter().for_each(|host| world.crash(*host));
+    world.host(3).program.recalls_verdicts = true;
     ALL.iter().for_each(|host| world.restart(*host));
-    world.request(3, 1, |replica, _, _| replica.recall_verdict(Index(1)));
     assert!(world.run_until(5_000, |world| !world.leaders(1).is_empty()));
     world.run(100);
     assert_ne!(world.read(3, 1), Ok(2));
@@ -187,10 +189,11 @@ fn a_stored_verdict_ends_when_the_state_is_right_again() {
     world = world.with_groups(1, ALL);
     world.write(1, 1, 7).unwrap();
     world.run(10_000);
+    world.host(3).store_verdict(1, Index(1));
+    world.host(3).program.recalls_verdicts = true;
     world.restart(3);
-    world.request(3, 1, |replica, _, _| replica.recall_verdict(Index(1)));
-    assert_eq!(world.replica(3, 1).verdict(), Some(Index(1)));
-    assert!(world.run_until(2_000, |world| world.replica(3, 1).verdict().is_none()));
+    assert!(world.replica(3, 1).is_wrong());
+    assert!(world.run_until(2_000, |world| !world.replica(3, 1).is_wrong()));
     assert_eq!(world.read(3, 1), Ok(1));
 }
 
@@ -199,9 +202,9 @@ fn a_stored_verdict_ends_when_the_state_is_right_again() {
 fn a_refused_solo_keeps_a_stored_verdict() {
     let mut world = with_a_restarted_wrong_member();
     ALL.iter().for_each(|host| world.crash(*host));
+    world.host(3).program.recalls_verdicts = true;
     world.restart(3);
     let request = world.request(3, 1, |replica, at, request| {
-        replica.recall_verdict(Index(1));
         let input = Input::Solo {
             request,
             expect: replica.identity().cluster,
@@ -214,8 +217,8 @@ fn a_refused_solo_keeps_a_stored_verdict() {
     let reply = world.reply(request);
     world.run(1_000);
     assert_eq!(world.voters(3, 1), ALL, "{reply:?}");
-    let (verdict, values) = (world.replica(3, 1).verdict(), world.values(3, 1));
-    assert_eq!(verdict, Some(Index(1)), "{reply:?}, {values:?}");
+    let values = world.values(3, 1);
+    assert!(world.replica(3, 1).is_wrong(), "{reply:?}, {values:?}");
 }
 
 /// The guide's way to set a verdict aside: one member at a time, and the wrong one last.

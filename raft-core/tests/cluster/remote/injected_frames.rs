@@ -1,25 +1,13 @@
-//! Runs a port and a client on arbitrary frames. Tests and the fuzz target `client_frames` use it.
-//!
-//! Its functions are `#[inline]`, so that other programs do not compile them.
-
-use alloc::vec::Vec;
+//! Runs a port and a client on arbitrary frames. The fuzz target `client_frames` compiles this file, too.
 
 use bytes::{BufMut, Bytes, BytesMut};
-
-use super::client::Client;
-use super::client::interface::{ClientInput, ClientOptions, ClientOutput};
-use super::client::task::Task;
-use super::format::calls::MemberList;
-use super::format::check::check_client_frames;
-use super::format::frame::frame;
-use super::link_id::LinkId;
-use super::port::Port;
-use super::port::interface::{Absence, Access, Backend, PortInput, PortOptions, PortOutput};
-use super::port::work::{Response, WorkId};
-use super::retry::Failure;
-use super::subscriber::Subscriber;
-use crate::replica::{EventLog, Filter, Position, WatchRefusal};
-use crate::{ClusterId, Consistency, GroupId, Index, NodeId, Span, Time};
+use raft_core::remote::internal::frame;
+use raft_core::remote::{
+    Absence, Access, Backend, Client, ClientInput, ClientOptions, ClientOutput, Failure, LinkId,
+    MemberList, Port, PortInput, PortOptions, PortOutput, Response, Subscriber, Task, WorkId,
+};
+use raft_core::replica::{EventLog, Filter, Position, WatchRefusal};
+use raft_core::{ClusterId, Consistency, GroupId, Index, NodeId, Span, Time};
 
 const TIMEOUT: Span = Span::from_millis(5_000);
 const GROUP: GroupId = GroupId(0);
@@ -39,11 +27,10 @@ impl Backend for Idle {
     }
 
     fn roster(&mut self, _: Option<GroupId>) -> Result<Option<MemberList>, Absence> {
-        Ok(Some(MemberList {
-            cluster: START.cluster,
-            is_current: true,
-            members: Vec::new(),
-        }))
+        let mut list = MemberList::default();
+        list.cluster = START.cluster;
+        list.is_current = true;
+        Ok(Some(list))
     }
 
     fn with_events<T>(
@@ -70,14 +57,12 @@ struct Pair {
     open_requests: usize,
 }
 
-/// Checks the format, and injects frames made of the bytes between a client and a port.
+/// Injects frames made of the bytes between a client and a port.
 ///
 /// # Panics
 ///
 /// If either panics, a request does not end exactly once, or the port keeps memory without clients.
-#[inline]
-pub fn check_bytes(bytes: &[u8], piece: usize) {
-    check_client_frames(bytes, piece);
+pub(crate) fn inject(bytes: &[u8]) {
     for group in [None, Some(GROUP)] {
         let mut pair = Pair::new(group);
         let mut rest = bytes;
@@ -106,7 +91,6 @@ pub fn check_bytes(bytes: &[u8], piece: usize) {
 
 impl Pair {
     /// Creates a port, and a client that has begun a command, two queries and two polls. With a group, the port is that of a host.
-    #[inline]
     fn new(group: Option<GroupId>) -> Self {
         let mut options = PortOptions::new(NodeId(1));
         options.host_cluster = group.map(|_| ClusterId(1));
@@ -140,7 +124,6 @@ impl Pair {
     }
 
     /// Takes the step that `action` chooses: either end receives the frame, time passes, or the latest work ends.
-    #[inline]
     fn act(&mut self, action: u8, injected: &BytesMut) {
         let now = self.now;
         match action % 6 {
@@ -158,7 +141,6 @@ impl Pair {
     }
 
     /// Gives the port the response to its latest work, if it has any.
-    #[inline]
     fn end_work(&mut self, response: Response) {
         if let Some(work) = self.works.pop() {
             self.port.handle(self.now, PortInput::Done(work, response));
@@ -168,7 +150,6 @@ impl Pair {
     /// Drains the client and passes its bytes to the port, and then the other way round. A new link replaces the previous one.
     ///
     /// The port needs no tick: each input sets its clock, even one for an unknown link, and the drain runs its timers.
-    #[inline]
     fn exchange(&mut self) {
         let mut outputs = Vec::new();
         self.client.handle(self.now, ClientInput::Tick);
@@ -221,10 +202,10 @@ mod tests {
     const SEEDS: u64 = 500;
 
     #[test]
-    fn arbitrary_bytes_are_read_or_refused_within_the_limit() {
+    fn injected_frames_end_each_request_once_and_leak_no_memory() {
         for seed in 0..SEEDS {
             let choices = &mut Gen::from_size_and_seed(1_500, seed);
-            check_bytes(&Vec::<u8>::arbitrary(choices), 5);
+            inject(&Vec::<u8>::arbitrary(choices));
         }
     }
 

@@ -6,6 +6,7 @@ mod client_outcomes;
 mod clusters;
 mod host_choice;
 mod host_clusters;
+mod injected_frames;
 mod network;
 mod passwords;
 mod port;

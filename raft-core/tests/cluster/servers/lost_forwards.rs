@@ -18,7 +18,7 @@ fn has_proposals(envelope: &Envelope) -> bool {
 }
 
 fn has_outcomes(envelope: &Envelope) -> bool {
-    matches!(&envelope.body, Body::ForwardProposalsReply { outcomes } if !outcomes.is_empty())
+    matches!(envelope.body, Body::ForwardProposalsReply { .. })
 }
 
 /// Loses the message with this place among those of a kind.
@@ -99,7 +99,7 @@ fn nothing_is_repeated_without_a_receipt() {
     let counter = sent.clone();
     world.lose(move |envelope| {
         counter.set(counter.get() + u64::from(has_proposals(envelope)));
-        has_proposals(envelope) || matches!(envelope.body, Body::ForwardProposalsReply { .. })
+        has_proposals(envelope) || envelope.body == Body::ProposalsReceipt
     });
     let request = world.write(FOLLOWER, 10);
     world.run(6_000);

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use raft_core::replica::{
-    Applied, Output, Replica, RequestError, Serde, SnapshotBackoff, StateMachine,
+    Applied, Output, Replica, ReplicaOptions, RequestError, Serde, StateMachine, Task,
 };
 use raft_core::wal::{LaneEvent, LogLane, LogTask, SnapshotStore, Wal, WalOptions};
 use raft_core::{
@@ -60,7 +60,7 @@ struct Process {
     replica: Replica<Tally>,
     lane: LogLane<MemoryDisk>,
     snapshots: SnapshotStore<MemoryDisk>,
-    backoff: SnapshotBackoff,
+    task: Option<Task<Tally>>,
     /// The end of the sync in progress, and its events.
     syncing: Option<(Time, Vec<LaneEvent>)>,
     retry_at: Time,
@@ -108,18 +108,8 @@ impl Process {
     fn advance(&mut self, at: Time) {
         let ended = self.syncing.take_if(|(end, _)| *end <= at);
         for event in ended.into_iter().flat_map(|(_, events)| events) {
-            let input = match event {
-                LaneEvent::Input(input) => input,
-                LaneEvent::Full(bytes) => self.backoff.log_needs(Some(bytes)),
-                LaneEvent::Available => self.backoff.log_needs(None),
-                _ => {
-                    self.replica.make_room(at);
-                    continue;
-                }
-            };
-            self.replica.handle(Event { at, input });
+            self.replica.complete(at, event);
         }
-        self.backoff.poll(&mut self.replica, at);
         if self.replica.next_deadline().is_some_and(|due| due <= at) {
             let input = Input::Tick;
             self.replica.handle(Event { at, input });
@@ -146,8 +136,7 @@ impl Process {
 
     fn next_deadline(&self) -> Option<Time> {
         let synced = self.syncing.as_ref().map(|(end, _)| *end);
-        let timers = [self.replica.next_deadline(), self.backoff.next_deadline()];
-        timers.into_iter().chain([synced]).flatten().min()
+        self.replica.next_deadline().into_iter().chain(synced).min()
     }
 }
 
@@ -218,16 +207,18 @@ impl World {
         };
         // The high half differs at each start, and leaves the election timeouts as they are.
         let seed = u128::from(self.now.0) << 64;
-        let mut replica = Replica::new(self.now, *options, restored, machine, seed).unwrap();
-        replica.apply_from_memory();
-        if self.defers_calls {
-            replica.defer_calls();
-        }
+        let options = ReplicaOptions {
+            applies_from_memory: true,
+            defers_calls: self.defers_calls,
+            contains_panics: false,
+            ..(*options).into()
+        };
+        let replica = Replica::new(self.now, options, restored, machine, seed).unwrap();
         self.servers[server].process = Some(Process {
             replica,
             lane: LogLane::new(wal),
             snapshots: SnapshotStore::open(disk.clone()).unwrap(),
-            backoff: SnapshotBackoff::new(options),
+            task: None,
             syncing: None,
             retry_at: Time(0),
         });
@@ -327,9 +318,8 @@ impl World {
         loop {
             let mut outputs = Vec::new();
             process.replica.drain(&mut outputs);
-            if !self.pauses_tasks && process.replica.has_calls() {
-                let task = process.replica.take_task().unwrap();
-                process.replica.put_back(self.now, task.run());
+            if let Some(task) = process.task.take_if(|_| !self.pauses_tasks) {
+                process.replica.complete(self.now, task.run());
             } else if outputs.is_empty() {
                 break;
             }
@@ -364,12 +354,11 @@ impl World {
                 let count = result.map(|(count, _)| count);
                 self.replies.insert(request, (at, count));
             }
-            other => {
-                if let Some(job) = other.into_snapshot_job() {
-                    let done = job.run(&mut process.snapshots);
-                    process.backoff.report(&mut process.replica, at, done);
-                }
-            }
+            Output::Job(job) => process
+                .replica
+                .complete(at, job.run(&mut process.snapshots)),
+            Output::Call(task) => process.task = Some(task),
+            _ => {}
         }
     }
 }

@@ -147,14 +147,12 @@ impl Alone {
                     }
                     Output::Action(_)
                     | Output::Done { .. }
-                    | Output::TakeSnapshot { .. }
-                    | Output::RestoreSnapshot { .. }
                     | Output::Snapshot { .. }
-                    | Output::ReadChunk(_)
-                    | Output::BeginReceive { .. }
-                    | Output::WriteChunk { .. }
-                    | Output::FinishReceive { .. }
-                    | Output::RetainSnapshots { .. } => {}
+                    | Output::Job(_)
+                    | Output::Call(_)
+                    | Output::Exported(_)
+                    | Output::CanCompact(_)
+                    | Output::Notice(_) => {}
                 }
             }
         }

@@ -8,8 +8,8 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use raft_core::replica::{Applied, Image, Output, Replica, Serde, StateMachine};
-use raft_core::wal::{DiskError, LogTask, SnapshotStore, Wal, WalOptions};
+use raft_core::replica::{Applied, Image, Output, Replica, Serde, SnapshotJob, StateMachine};
+use raft_core::wal::{DiskError, LaneEvent, LogTask, SnapshotStore, Wal, WalOptions};
 use raft_core::{
     Action, Bytes, ClusterId, Configuration, Event, GroupId, Identity, Input, Member, NodeId,
     Options, RequestId, RoleKind, Span, StorageId, Time,
@@ -134,7 +134,7 @@ impl Server {
         while match self.log.maintain() {
             Ok(more) => more,
             Err(DiskError::Full { .. }) => {
-                self.replica.make_room(self.now);
+                self.replica.complete(self.now, LaneEvent::RunningOut);
                 false
             }
             Err(error) => panic!("{error}"),
@@ -160,7 +160,7 @@ impl Server {
                 result.unwrap();
                 self.answered = true;
             }
-            Output::TakeSnapshot { snapshot, image } => {
+            Output::Job(SnapshotJob::Take(snapshot, image)) => {
                 let taken = self
                     .snapshots
                     .take(&snapshot, &mut |sink| image.write(sink));
@@ -168,7 +168,7 @@ impl Server {
                 let (at, input) = (self.now, Input::SnapshotTaken { snapshot });
                 self.replica.handle(Event { at, input });
             }
-            Output::RetainSnapshots { keep } => self.snapshots.retain(&keep).unwrap(),
+            Output::Job(SnapshotJob::Retain(keep)) => self.snapshots.retain(&keep).unwrap(),
             _ => {}
         }
     }

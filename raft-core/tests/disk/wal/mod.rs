@@ -18,6 +18,7 @@ mod model;
 mod room;
 mod scenarios;
 mod watched_disk;
+mod worker;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;

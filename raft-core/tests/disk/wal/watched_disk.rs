@@ -14,6 +14,8 @@ pub(crate) struct WatchedDisk {
     pub(crate) refuses_lists: Arc<AtomicBool>,
     /// Whether there is no space for the name of the file that names the newest segment.
     pub(crate) refuses_witnesses: Arc<AtomicBool>,
+    /// Whether each error counts as a shortage of descriptors.
+    pub(crate) has_shortages: Arc<AtomicBool>,
     seen: Arc<Mutex<Seen>>,
 }
 
@@ -35,6 +37,7 @@ impl WatchedDisk {
             disk,
             refuses_lists: Arc::default(),
             refuses_witnesses: Arc::default(),
+            has_shortages: Arc::default(),
             seen: Arc::default(),
         }
     }
@@ -101,6 +104,10 @@ impl Disk for WatchedDisk {
         let read = self.disk.read_at(file, offset, buffer)?;
         self.seen.lock().unwrap().bytes_read += read as u64;
         Ok(read)
+    }
+
+    fn is_shortage(&self, _: &DiskError) -> bool {
+        self.has_shortages.load(Ordering::Relaxed)
     }
 
     fn write_at(&mut self, file: &Self::File, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {

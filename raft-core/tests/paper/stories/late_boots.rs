@@ -109,7 +109,12 @@ fn a_leader_that_a_late_message_deposes_does_not_return_a_command_that_it_has_ap
     net.pass(ms(60));
     let command = forward(&mut net);
     // The first reply is lost.
-    net.lose(|_, _, body| matches!(body, Body::ForwardProposalsReply { .. }));
+    net.lose(|_, _, body| {
+        matches!(
+            body,
+            Body::ForwardProposalsReply { .. } | Body::ProposalsReceipt
+        )
+    });
     deliver(&mut net, &[&command]);
     net.heal();
     deliver(&mut net, &[&late, &earlier_command, &command]);

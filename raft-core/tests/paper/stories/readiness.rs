@@ -10,7 +10,7 @@ fn refusal(node: u64) -> Outcome {
     Outcome::Rejected(Rejection::Change(ChangeRefusal::NotCaughtUp(NodeId(node))))
 }
 
-fn is_carrier(body: &Body) -> bool {
+fn is_extension(body: &Body) -> bool {
     Extension::of(body).is_some()
 }
 
@@ -94,7 +94,7 @@ fn an_answer_does_not_outlast_a_restart() {
     assert!(net.status(2).can_serve());
 
     // The leader hears of the restart, but gets no new answer before node 3 is ready.
-    net.rule = Box::new(|from, _, body| match from == 2 && is_carrier(body) {
+    net.rule = Box::new(|from, _, body| match from == 2 && is_extension(body) {
         true => Fate::Waits,
         false => Fate::Arrives,
     });
@@ -319,7 +319,7 @@ fn a_change_ends_even_if_a_silent_member_keeps_restarting() {
     let mut options = Options::default();
     (options.catch_up_timeout, options.catch_up_rounds) = (ms(1_000), 2);
     let mut net = Net::stopped(1, options).begun();
-    net.lose(|_, _, body| is_carrier(body));
+    net.lose(|_, _, body| is_extension(body));
     net.start_blank(2);
     let request = net.change(1, [add_voter(2)]);
     for _ in 0..30 {
@@ -333,7 +333,7 @@ fn a_change_ends_even_if_a_silent_member_keeps_restarting() {
 #[test]
 fn a_member_that_never_answers_is_not_promoted() {
     let mut net = Net::led(1);
-    net.lose(|_, _, body| is_carrier(body));
+    net.lose(|_, _, body| is_extension(body));
     net.start_blank(2);
     let began = net.now;
     let request = net.change(1, [add_voter(2)]);
@@ -346,7 +346,7 @@ fn a_member_that_never_answers_is_not_promoted() {
 #[test]
 fn a_change_that_needs_a_voter_that_never_answers_fails_soon() {
     let mut net = Net::led(3);
-    net.lose(|_, to, body| to == 3 && is_carrier(body));
+    net.lose(|_, to, body| to == 3 && is_extension(body));
     let began = net.now;
     let request = net.change(1, [remove(2)]);
     assert_eq!(net.outcome(request), refusal(3));

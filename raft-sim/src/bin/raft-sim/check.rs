@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use indicatif::ProgressBar;
 use raft_core::Span;
-use raft_sim::history::{History, ModelKind, Verdict, check, picture};
+use raft_sim::history::{ModelKind, Operations, Verdict, check, picture};
 
 use crate::{Ending, Failure, files, text};
 
@@ -28,7 +28,7 @@ use crate::{Ending, Failure, files, text};
 #[derive(Debug, clap::Args)]
 #[command(verbatim_doc_comment)]
 pub(crate) struct Arguments {
-    /// History file, or - for standard input.
+    /// Operations file, or - for standard input.
     file: PathBuf,
     /// Type of each key: register, or kv for strings with append.
     #[arg(long, default_value_t = ModelKind::Register)]
@@ -46,7 +46,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<Ending, Failure> {
     let path = &arguments.file;
     let reader = files::open(path).and_then(text::reader);
     let reader = reader.map_err(|error| Failure::reading(path, &error))?;
-    let history = History::parse(reader, arguments.model);
+    let history = Operations::parse(reader, arguments.model);
     let history = history.map_err(|error| Failure::invalid(path, &error))?;
     let operations = history.operations;
     let skipped = history.skipped;

@@ -1,10 +1,10 @@
-//! `raft-sim degradation`: checks what sick nodes and overload cost.
+//! `raft-sim degradation`: checks what gray failures and overload cost.
 
 use std::ops::Range;
 
 use raft_core::Options;
 use raft_sim::RegisterWorkload;
-use raft_sim::degradation::{Degradation, Summary};
+use raft_sim::checks::degradation::{Degradation, Summary};
 
 use crate::run::{Shard, in_parallel, parse_seeds, parse_shard, progress};
 use crate::text::number;

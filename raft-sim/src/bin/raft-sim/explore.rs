@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use indicatif::ProgressBar;
-use raft_sim::explore::{Bounds, Explored, Limits, Preset, explore, wander};
-use raft_sim::{Schedule, Timeline};
+use raft_sim::Timeline;
+use raft_sim::checks::explore::{Bounds, Explored, Limits, Preset, explore, wander};
 
 use crate::run::{in_parallel, parse_seeds, progress, shown};
 use crate::text::number;
@@ -161,10 +161,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<Ending, Failure> {
         let story = crate::lines("", &found.trace.events);
         crate::print(&format!("\n{story}{}\n", found.violation));
         if let Some(path) = &arguments.save {
-            let schedule = Schedule {
-                plant: arguments.planting.planted(),
-                ..found.schedule.clone()
-            };
+            let mut schedule = found.schedule.clone();
+            schedule.plant = arguments.planting.planted();
             crate::write(path, schedule.to_string())?;
             let path = path.display();
             crate::print(&format!("{path}: replay it with raft-sim replay {path}\n"));

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use raft_sim::formation;
+use raft_sim::checks::formation;
 
 use crate::run::{in_parallel, parse_seeds, progress};
 use crate::text::number;
@@ -47,7 +47,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<Ending, Failure> {
     let others = failures.iter().skip(1).take(FAILURES_SHOWN);
     print(&lines(
         "seed ",
-        others.map(|other| format!("{}: {}", other.seed, other.rule)),
+        others.map(|other| format!("{}: {}", other.seed, other.violation.invariant)),
     ));
     let counts = counts
         .iter()

@@ -1,7 +1,7 @@
 //! `raft-sim graphs`: tests liveness for every graph of network links.
 
 use raft_sim::Happening;
-use raft_sim::graphs::{Course, Digraph, GraphReport, NODES_MAX, Survey, timeouts};
+use raft_sim::checks::graphs::{Course, Digraph, GraphReport, NODES_MAX, Survey, timeouts};
 
 use crate::run::{Shard, in_parallel, parse_shard, print_json, progress};
 use crate::text::{number, split_list};

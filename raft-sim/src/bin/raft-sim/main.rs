@@ -15,7 +15,7 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 use raft_sim::cli::{
-    self, Ending, Failure, Program, USAGE, files, lines, merge, print, read, replay, run, scope,
+    self, App, Ending, Failure, USAGE, files, lines, merge, print, read, replay, run, scope,
     shrink, text, view, write, write_page,
 };
 
@@ -88,13 +88,13 @@ fn main() -> ExitCode {
     if verb.reads_files() {
         memory::guard(USAGE);
     }
-    let program = Program::builtin();
+    let app = App::builtin();
     let work = || match &verb {
-        Verb::Run(arguments) => run::run(&program, arguments),
-        Verb::Merge(arguments) => merge::run(&program, arguments),
-        Verb::Replay(arguments) => replay::run(&program, arguments),
-        Verb::View(arguments) => view::run(&program, arguments),
-        Verb::Shrink(arguments) => shrink::run(&program, arguments),
+        Verb::Run(arguments) => run::run(&app, arguments),
+        Verb::Merge(arguments) => merge::run(&app, arguments),
+        Verb::Replay(arguments) => replay::run(&app, arguments),
+        Verb::View(arguments) => view::run(&app, arguments),
+        Verb::Shrink(arguments) => shrink::run(&app, arguments),
         Verb::Check(arguments) => check::run(arguments),
         Verb::Scenario(arguments) => scenario::run(arguments),
         Verb::Incident(arguments) => incident::run(arguments),
@@ -106,5 +106,5 @@ fn main() -> ExitCode {
         Verb::Completions(arguments) => Ok(pages::completions(arguments)),
         Verb::Man(arguments) => pages::man(arguments),
     };
-    cli::execute(&program, &work)
+    cli::execute(&app, &work)
 }

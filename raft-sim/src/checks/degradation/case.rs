@@ -6,7 +6,7 @@ use raft_core::{Options, Span};
 
 use crate::world::Loss;
 
-/// One sickness or overload of one cluster. Its text is its name.
+/// One gray failure or overload of one cluster. Its text is its name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Case {
     pub(super) trouble: Trouble,
@@ -22,8 +22,8 @@ pub(super) struct Shape {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Trouble {
-    Sick {
-        sickness: Sickness,
+    Gray {
+        gray_failure: GrayFailure,
         role: Role,
         is_idle: bool,
     },
@@ -35,7 +35,7 @@ pub(super) enum Trouble {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Sickness {
+pub(super) enum GrayFailure {
     Paused,
     DiskFull,
     Inbound(Loss),
@@ -51,7 +51,7 @@ pub(super) enum Sickness {
     SlowProcessor,
 }
 
-/// The role of the sick node in all groups when its sickness begins.
+/// The role of the faulty node in all groups when its gray failure begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Role {
     Leader,
@@ -88,7 +88,6 @@ pub(super) enum Limit {
 
 impl Case {
     /// Returns all cases.
-    #[must_use]
     pub fn all() -> Vec<Self> {
         let mut cases = Vec::new();
         for trouble in Trouble::all() {
@@ -106,7 +105,9 @@ impl Case {
     fn exists(&self) -> bool {
         let is_hosted = self.shape.is_hosted;
         match self.trouble {
-            Trouble::Sick { sickness, role, .. } => sickness.applies_to(role, is_hosted),
+            Trouble::Gray {
+                gray_failure, role, ..
+            } => gray_failure.applies_to(role, is_hosted),
             Trouble::Limit(Limit::ImagesHang) => is_hosted,
             Trouble::Limit(_) | Trouble::Overload { .. } => true,
         }
@@ -116,10 +117,10 @@ impl Case {
 impl Trouble {
     fn all() -> Vec<Self> {
         let mut all = Vec::new();
-        for sickness in Sickness::ALL {
+        for gray_failure in GrayFailure::ALL {
             for role in Role::ALL {
-                all.extend([false, true].map(|is_idle| Self::Sick {
-                    sickness,
+                all.extend([false, true].map(|is_idle| Self::Gray {
+                    gray_failure,
                     role,
                     is_idle,
                 }));
@@ -133,7 +134,7 @@ impl Trouble {
     }
 }
 
-impl Sickness {
+impl GrayFailure {
     /// With the default options, this is 300 ms.
     const SHORT_SYNC_HEARTBEATS: u64 = 6;
 
@@ -294,13 +295,13 @@ impl Limit {
 impl fmt::Display for Case {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.trouble {
-            Trouble::Sick {
-                sickness,
+            Trouble::Gray {
+                gray_failure,
                 role,
                 is_idle,
             } => {
                 let load = if is_idle { "idle" } else { "active" };
-                write!(f, "sick {}: {}, {load}", role.name(), sickness.name())?;
+                write!(f, "sick {}: {}, {load}", role.name(), gray_failure.name())?;
             }
             Trouble::Overload { trigger, timeouts } => {
                 write!(f, "overload: {} for {timeouts} T", trigger.name())?

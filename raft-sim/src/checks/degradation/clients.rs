@@ -135,7 +135,7 @@ impl Clients {
         let op = padded_op(self.attempts, self.padding_bytes);
         let now = cluster.now();
         let selected = cluster.select(group);
-        let request = self.source.request(op, &*cluster.world.requester);
+        let request = self.source.request(op, &*cluster.world.group.requester);
         let is_command = matches!(request, Request::Command(_));
         let is_taken =
             cluster.is_running(node) && cluster.capacity(node).take_input(now, 0).is_some();

@@ -4,7 +4,7 @@
 
 use raft_core::{DiskHealth, NodeId, Status};
 
-use super::sickness::FILLING_TIMEOUTS;
+use super::gray_failure::FILLING_TIMEOUTS;
 use super::testbed::{Checked, FOLLOWER, LAGGARD, LEADER, Testbed};
 use crate::events::order::AdminCommand;
 use crate::workload::machine::Machine;

@@ -1,6 +1,6 @@
-//! The first check: a run with a sick node against one in which that node is silently dead.
+//! The first check: a run with a faulty node against one in which that node is silently dead.
 //!
-//! Invariant: both runs are the same until the sickness begins, and are compared over the same period.
+//! Invariant: both runs are the same until the gray failure begins, and are compared over the same period.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -9,7 +9,7 @@ use std::ops::Range;
 use raft_core::collections::sort;
 use raft_core::{DiskHealth, GroupId, NodeId, Span, Time};
 
-use super::case::{Role, Shape, Sickness};
+use super::case::{GrayFailure, Role, Shape};
 use super::clients::{Asked, share};
 use super::report::Times;
 use super::testbed::{
@@ -19,7 +19,7 @@ use crate::events::order::AdminCommand;
 use crate::workload::machine::Machine;
 use crate::world::Loss;
 
-/// The election timeouts from the detection of a sickness to the start of the observation.
+/// The election timeouts from the detection of a gray failure to the start of the observation.
 pub(super) const GRACE_TIMEOUTS: u64 = 10;
 /// The election timeouts for a change of leader, after the last command that its detection needs.
 const HANDOVER_TIMEOUTS: u64 = 4;
@@ -50,7 +50,7 @@ pub(super) struct Scene {
     reads_log: bool,
 }
 
-/// The dead runs of one seed. Many sicknesses are compared with each, and it goes on as far as they need.
+/// The dead runs of one seed. Many gray failures are compared with each, and it goes on as far as they need.
 pub(super) type DeadRuns<S> = BTreeMap<Scene, DeadRun<S>>;
 
 pub(super) struct DeadRun<S: Machine + 'static> {
@@ -61,8 +61,8 @@ pub(super) struct DeadRun<S: Machine + 'static> {
 }
 
 impl Scene {
-    pub(super) fn new(sickness: Sickness, shape: Shape, role: Role, is_idle: bool) -> Self {
-        let reads_log = sickness == Sickness::Unreadable && !shape.is_hosted;
+    pub(super) fn new(gray_failure: GrayFailure, shape: Shape, role: Role, is_idle: bool) -> Self {
+        let reads_log = gray_failure == GrayFailure::Unreadable && !shape.is_hosted;
         Self {
             shape,
             role,
@@ -150,7 +150,7 @@ impl Scene {
 
 pub(super) fn check<S: Machine>(
     subject: &Subject<S>,
-    sickness: Sickness,
+    gray_failure: GrayFailure,
     scene: Scene,
     dead_runs: &mut DeadRuns<S>,
 ) -> Checked<Times> {
@@ -160,55 +160,59 @@ pub(super) fn check<S: Machine>(
         Entry::Vacant(new) => new.insert(scene.dead_run(subject).map_err(in_dead_run)?),
     };
     let victim = scene.victim();
-    let mut sick = scene.stage(subject, |testbed| afflict(testbed, victim, sickness))?;
+    let mut faulty = scene.stage(subject, |testbed| afflict(testbed, victim, gray_failure))?;
     let effect = "an effect of the sickness";
-    sick.wait_at_most(sick.timeouts(FILLING_TIMEOUTS), effect, |testbed| {
-        has_effect(testbed, victim, sickness)
+    faulty.wait_at_most(faulty.timeouts(FILLING_TIMEOUTS), effect, |testbed| {
+        has_effect(testbed, victim, gray_failure)
     })?;
-    let onset = sick.now();
-    let mut allowed = Span(sickness.detection(&sick.options).0 + sick.timeouts(GRACE_TIMEOUTS).0);
+    let onset = faulty.now();
+    let mut allowed =
+        Span(gray_failure.detection(&faulty.options).0 + faulty.timeouts(GRACE_TIMEOUTS).0);
     if scene.role == Role::Leader {
-        allowed = allowed.max(wait_for_commands(&mut sick, sickness)? - onset);
+        allowed = allowed.max(wait_for_commands(&mut faulty, gray_failure)? - onset);
     }
-    sick.run_to(onset + allowed)?;
-    let period = observe(&mut sick, dead.sent_bytes)?;
-    dead.testbed.run_to(sick.now()).map_err(in_dead_run)?;
-    for group in (0..sick.clients.groups).map(GroupId) {
-        compare(group, &period, &sick, &dead.testbed)?;
+    faulty.run_to(onset + allowed)?;
+    let period = observe(&mut faulty, dead.sent_bytes)?;
+    dead.testbed.run_to(faulty.now()).map_err(in_dead_run)?;
+    for group in (0..faulty.clients.groups).map(GroupId) {
+        compare(group, &period, &faulty, &dead.testbed)?;
     }
-    if let Sickness::SlowSyncs(_) = sickness {
-        compare_latencies(&period, &sick, &dead.testbed)?;
+    if let GrayFailure::SlowSyncs(_) = gray_failure {
+        compare_latencies(&period, &faulty, &dead.testbed)?;
     }
-    if sickness == Sickness::Unreadable && scene.shape.is_hosted {
-        check_containment(&mut sick, victim)?;
+    if gray_failure == GrayFailure::Unreadable && scene.shape.is_hosted {
+        check_containment(&mut faulty, victim)?;
     }
-    // The group without clients learns of the sickness only from requests.
+    // The group without clients learns of the gray failure only from requests.
     if scene.shape.is_hosted {
-        sick.clients.groups += 1;
+        faulty.clients.groups += 1;
 
-        let begin = sick.now();
+        let begin = faulty.now();
         let noticed = if scene.role == Role::Leader {
-            wait_for_commands(&mut sick, sickness)?
+            wait_for_commands(&mut faulty, gray_failure)?
         } else {
             begin
         };
-        sick.run_to(noticed.max(begin + allowed))?;
-        check_silence(&mut sick)?;
+        faulty.run_to(noticed.max(begin + allowed))?;
+        check_silence(&mut faulty)?;
     }
-    sick.attach(NodeId(scene.shape.voters + 1))?;
+    faulty.attach(NodeId(scene.shape.voters + 1))?;
     Ok(Times {
-        outage: sick.clients.outage(&(onset..period.start)),
+        outage: faulty.clients.outage(&(onset..period.start)),
         allowed,
         dead_outage: dead.outage,
     })
 }
 
-/// Runs until each group has had the commands from which it notices a sick leader, because queries may not be affected. Returns
+/// Runs until each group has had the commands from which it notices a faulty leader, because queries may not be affected. Returns
 /// the time by which it has another leader then. With rare commands, that is later than the usual limit.
-fn wait_for_commands<S: Machine>(testbed: &mut Testbed<S>, sickness: Sickness) -> Checked<Time> {
+fn wait_for_commands<S: Machine>(
+    testbed: &mut Testbed<S>,
+    gray_failure: GrayFailure,
+) -> Checked<Time> {
     let begin = testbed.now();
-    let needs_reports = sickness == Sickness::Inbound(Loss::Large);
-    let is_slow = matches!(sickness, Sickness::SlowSyncs(_));
+    let needs_reports = gray_failure == GrayFailure::Inbound(Loss::Large);
+    let is_slow = matches!(gray_failure, GrayFailure::SlowSyncs(_));
     let commands_min = if is_slow { SLOW_COMMANDS } else { 1 };
     testbed.wait_at_most(
         testbed.timeouts(FILLING_TIMEOUTS),
@@ -237,12 +241,12 @@ fn wait_for_commands<S: Machine>(testbed: &mut Testbed<S>, sickness: Sickness) -
     let detection = if needs_reports || is_slow {
         Span(0)
     } else {
-        sickness.detection(&testbed.options)
+        gray_failure.detection(&testbed.options)
     };
     Ok(testbed.now() + detection + testbed.timeouts(HANDOVER_TIMEOUTS))
 }
 
-fn afflict<S: Machine>(testbed: &mut Testbed<S>, node: NodeId, sickness: Sickness) {
+fn afflict<S: Machine>(testbed: &mut Testbed<S>, node: NodeId, gray_failure: GrayFailure) {
     // From a node that almost keeps up to one that hardly moves.
     let slowdown = testbed.draw.pick(&[4, 8, 16, 64, 256]);
     let lag = Span(testbed.options.disk_stall_timeout.0 / 100 * testbed.draw.between(10, 95));
@@ -250,55 +254,63 @@ fn afflict<S: Machine>(testbed: &mut Testbed<S>, node: NodeId, sickness: Sicknes
     testbed.take_traffic(&[node]);
     let cluster = &mut testbed.cluster;
     cluster.world.counts.full = 0;
-    match sickness {
-        Sickness::Paused => cluster.pause(node, FOREVER),
-        Sickness::DiskFull => cluster.share_space(node, Some(0)),
-        Sickness::Inbound(loss) => cluster.capacity(node).inbound_loss = Some(loss),
-        Sickness::Outbound(loss) => {
+    match gray_failure {
+        GrayFailure::Paused => cluster.pause(node, FOREVER),
+        GrayFailure::DiskFull => cluster.share_space(node, Some(0)),
+        GrayFailure::Inbound(loss) => cluster.capacity(node).inbound_loss = Some(loss),
+        GrayFailure::Outbound(loss) => {
             cluster.capacity(node).outbound_loss = Some(loss);
             // A follower sends large packets only for its own clients.
             testbed.write(GroupId(0), node);
         }
-        Sickness::DiskStalls => cluster.stall_disk(node, FOREVER),
-        Sickness::MachineHangs => cluster.hangs(node).calls = FOREVER,
-        Sickness::SnapshotsHang => cluster.hangs(node).snapshots = FOREVER,
-        Sickness::Unreadable => cluster.log_disk(node).make_unreadable(),
-        Sickness::SlowDisk => cluster.set_disk_lag(node, lag),
-        Sickness::SlowSyncs(heartbeats) => cluster.set_disk_lag(node, heartbeat.times(heartbeats)),
-        Sickness::SlowLink => {
+        GrayFailure::DiskStalls => cluster.stall_disk(node, FOREVER),
+        GrayFailure::MachineHangs => cluster.hangs(node).calls = FOREVER,
+        GrayFailure::SnapshotsHang => cluster.hangs(node).snapshots = FOREVER,
+        GrayFailure::Unreadable => cluster.log_disk(node).make_unreadable(),
+        GrayFailure::SlowDisk => cluster.set_disk_lag(node, lag),
+        GrayFailure::SlowSyncs(heartbeats) => {
+            cluster.set_disk_lag(node, heartbeat.times(heartbeats))
+        }
+        GrayFailure::SlowLink => {
             let capacity = cluster.capacity(node);
             capacity.uplink_time = capacity.uplink_time.times(4 * slowdown);
             capacity.downlink_time = capacity.uplink_time;
         }
-        Sickness::SlowProcessor => {
+        GrayFailure::SlowProcessor => {
             let capacity = cluster.capacity(node);
             capacity.input_time = capacity.input_time.times(slowdown);
         }
     }
 }
 
-/// Returns whether a sickness has touched any work of its node.
-fn has_effect<S: Machine>(testbed: &mut Testbed<S>, node: NodeId, sickness: Sickness) -> bool {
+/// Returns whether a gray failure has touched any work of its node.
+fn has_effect<S: Machine>(
+    testbed: &mut Testbed<S>,
+    node: NodeId,
+    gray_failure: GrayFailure,
+) -> bool {
     let cluster = &mut testbed.cluster;
-    match sickness {
-        Sickness::Paused | Sickness::DiskStalls | Sickness::MachineHangs => {
+    match gray_failure {
+        GrayFailure::Paused | GrayFailure::DiskStalls | GrayFailure::MachineHangs => {
             cluster.hangs(node).postponed > 0
         }
-        Sickness::SnapshotsHang => {
+        GrayFailure::SnapshotsHang => {
             cluster.snapshot(node);
             cluster.hangs(node).postponed > 0
         }
-        Sickness::DiskFull => {
+        GrayFailure::DiskFull => {
             // The other program also takes what a compaction frees.
             cluster.share_space(node, Some(0));
             cluster.world.counts.full > 0
         }
-        Sickness::Inbound(_) | Sickness::Outbound(_) => cluster.capacity(node).lost > 0,
-        Sickness::Unreadable => cluster.log_disk(node).failed_reads() > 0,
-        Sickness::SlowDisk | Sickness::SlowSyncs(_) => {
+        GrayFailure::Inbound(_) | GrayFailure::Outbound(_) => cluster.capacity(node).lost > 0,
+        GrayFailure::Unreadable => cluster.log_disk(node).failed_reads() > 0,
+        GrayFailure::SlowDisk | GrayFailure::SlowSyncs(_) => {
             cluster.status(node).durable < cluster.commit_index()
         }
-        Sickness::SlowLink | Sickness::SlowProcessor => cluster.capacity(node).traffic.inputs > 0,
+        GrayFailure::SlowLink | GrayFailure::SlowProcessor => {
+            cluster.capacity(node).traffic.inputs > 0
+        }
     }
 }
 
@@ -343,7 +355,7 @@ fn observe<S: Machine>(testbed: &mut Testbed<S>, dead_bytes: u64) -> Checked<Ran
 fn compare<S: Machine>(
     group: GroupId,
     period: &Range<Time>,
-    sick: &Testbed<S>,
+    faulty: &Testbed<S>,
     dead: &Testbed<S>,
 ) -> Checked {
     let requests = |testbed: &Testbed<S>| -> Vec<Asked> {
@@ -356,7 +368,7 @@ fn compare<S: Machine>(
             "with a dead node: only {expected} % of the requests of group {group} succeed within T"
         ));
     }
-    let requests = requests(sick);
+    let requests = requests(faulty);
     let found = share(&requests);
     if found + TOLERANCE < expected {
         return Err(format!(
@@ -367,7 +379,7 @@ fn compare<S: Machine>(
     sort(&mut successes);
     if successes
         .windows(2)
-        .any(|pair| pair[1] - pair[0] > sick.timeouts(1))
+        .any(|pair| pair[1] - pair[0] > faulty.timeouts(1))
     {
         return Err(format!(
             "no request of group {group} succeeds for more than T"
@@ -379,7 +391,7 @@ fn compare<S: Machine>(
 /// Checks the median latency. A failed request counts as slower than all others.
 fn compare_latencies<S: Machine>(
     period: &Range<Time>,
-    sick: &Testbed<S>,
+    faulty: &Testbed<S>,
     dead: &Testbed<S>,
 ) -> Checked {
     let median = |testbed: &Testbed<S>| {
@@ -388,7 +400,7 @@ fn compare_latencies<S: Machine>(
         sort(&mut latencies);
         latencies[latencies.len() / 2].0
     };
-    let found = median(sick);
+    let found = median(faulty);
     let expected = median(dead);
     if found > expected.saturating_mul(LATENCY_FACTOR) {
         return Err(format!(

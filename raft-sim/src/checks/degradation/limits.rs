@@ -1,4 +1,4 @@
-//! The limits of the first promise: bare majorities, sick replicas on a healthy host, and trouble below the thresholds.
+//! The limits of the first promise: bare majorities, faulty replicas on a healthy host, and trouble below the thresholds.
 
 use raft_core::{GroupId, Index, NodeId, Span};
 

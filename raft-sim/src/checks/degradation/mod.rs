@@ -1,15 +1,15 @@
 //! Checks what gray failures and overload cost.
 //!
-//! Start with [`Degradation`]. [The guide](crate::guide::degradation) has a sample, the cases and
-//! their results.
+//! Start with [`Degradation`]. [The guide](crate::guide::degradation) has the cases and their
+//! results.
 
 mod case;
 mod clients;
 mod full_disks;
+mod gray_failure;
 mod limits;
 mod overload;
 mod report;
-mod sickness;
 mod testbed;
 
 use std::ops::Range;
@@ -19,11 +19,11 @@ use raft_core::Options;
 
 pub use self::case::Case;
 use self::case::Trouble;
+use self::gray_failure::{DeadRuns, Scene};
 use self::report::Times;
 pub use self::report::{CaseReport, Summary};
-use self::sickness::{DeadRuns, Scene};
 use self::testbed::{Checked, Subject};
-use crate::base::panics::caught;
+use crate::panics::caught;
 use crate::simulation::assert_usable;
 use crate::workload::Workload;
 use crate::workload::erased::ErasedWorkload;
@@ -55,26 +55,22 @@ impl<W: Workload + Send + Sync + 'static> Degradation<W> {
     }
 
     /// Keeps only the cases whose names contain this text.
-    #[must_use]
     pub fn only(self, text: &str) -> Self {
         self.filter(|case| case.to_string().contains(text))
     }
 
     /// Keeps only the cases for which `keeps` returns true.
-    #[must_use]
     pub fn filter(mut self, keeps: impl FnMut(&Case) -> bool) -> Self {
         self.cases.retain(keeps);
         self
     }
 
     /// Returns the cases that are left.
-    #[must_use]
     pub fn cases(&self) -> &[Case] {
         &self.cases
     }
 
     /// Runs each case with one seed.
-    #[must_use]
     pub fn run(&self, seed: u64) -> Vec<CaseReport> {
         let workload = ErasedWorkload::new(self.workload.clone());
         run_cases(workload, &self.cases, self.options, seed)
@@ -136,13 +132,13 @@ fn run_case<S: Machine>(
     dead_runs: &mut DeadRuns<S>,
 ) -> Checked<Times> {
     match case.trouble {
-        Trouble::Sick {
-            sickness,
+        Trouble::Gray {
+            gray_failure,
             role,
             is_idle,
         } => {
-            let scene = Scene::new(sickness, case.shape, role, is_idle);
-            sickness::check(subject, sickness, scene, dead_runs)
+            let scene = Scene::new(gray_failure, case.shape, role, is_idle);
+            gray_failure::check(subject, gray_failure, scene, dead_runs)
         }
         Trouble::Overload { trigger, timeouts } => {
             overload::check(subject, case.shape, trigger, timeouts)

@@ -6,8 +6,8 @@ use raft_core::{NodeId, Span, Time};
 
 use super::case::{Shape, Trigger};
 use super::clients::{PADDING_BYTES, share};
+use super::gray_failure::FILLING_TIMEOUTS;
 use super::report::Times;
-use super::sickness::FILLING_TIMEOUTS;
 use super::testbed::{
     Checked, FOLLOWER, LAGGARD, LEADER, Population, Subject, Testbed, UPLINK_FACTOR,
 };

@@ -4,16 +4,16 @@ use std::fmt;
 
 use raft_core::Span;
 
-use super::case::{Case, Role, Sickness, Trigger, Trouble};
+use super::case::{Case, GrayFailure, Role, Trigger, Trouble};
 
 /// The times of a run that has passed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Times {
-    /// From the onset of a sickness, or the end of a trigger, to the last request that failed or was slow.
+    /// From the onset of a gray failure, or the end of a trigger, to the last request that failed or was slow.
     pub(super) outage: Span,
     /// The limit for that.
     pub(super) allowed: Span,
-    /// The outage with a dead node instead of the sick one.
+    /// The outage with a dead node instead of the faulty one.
     pub(super) dead_outage: Span,
 }
 
@@ -28,13 +28,11 @@ pub struct CaseReport {
 
 impl CaseReport {
     /// Returns the case.
-    #[must_use]
     pub const fn case(&self) -> Case {
         self.case
     }
 
     /// Returns the demand that the run did not meet, if there is one. T stands for the election timeout.
-    #[must_use]
     pub fn failure(&self) -> Option<&str> {
         self.result.as_ref().err().map(String::as_str)
     }
@@ -100,19 +98,19 @@ impl Summary {
         })
     }
 
-    fn write_sicknesses(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    fn write_gray_failures(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(
             f,
             "| sickness | allowed | {} |",
             Role::ALL.map(Role::name).join(" | ")
         )?;
         writeln!(f, "| --- | --: | --: | --: | --: | --: |")?;
-        let has_role = |case: &Case, wanted| matches!(case.trouble, Trouble::Sick { role, .. } if role == wanted);
+        let has_role = |case: &Case, wanted| matches!(case.trouble, Trouble::Gray { role, .. } if role == wanted);
         let dead = Role::ALL
             .map(|role| self.longest(|case| has_role(case, role), |times| times.dead_outage));
         writeln!(f, "| dead | | {} |", dead.join(" | "))?;
-        for row in Sickness::ALL {
-            let is_in_row = |case: &Case| matches!(case.trouble, Trouble::Sick { sickness, .. } if sickness == row);
+        for row in GrayFailure::ALL {
+            let is_in_row = |case: &Case| matches!(case.trouble, Trouble::Gray { gray_failure, .. } if gray_failure == row);
             if !self.has_run(is_in_row) {
                 continue;
             }
@@ -154,8 +152,8 @@ impl Summary {
 impl fmt::Display for Summary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let troubles = || self.reports.iter().map(|report| report.case.trouble);
-        if troubles().any(|trouble| matches!(trouble, Trouble::Sick { .. })) {
-            self.write_sicknesses(f)?;
+        if troubles().any(|trouble| matches!(trouble, Trouble::Gray { .. })) {
+            self.write_gray_failures(f)?;
         }
         if troubles().any(|trouble| matches!(trouble, Trouble::Overload { .. })) {
             self.write_overloads(f)?;

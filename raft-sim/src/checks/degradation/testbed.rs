@@ -9,7 +9,7 @@ use raft_core::{GroupId, Index, NodeId, Options, Span, Status, Term, Time};
 
 use super::case::Shape;
 use super::clients::{Clients, PADDING_BYTES};
-use crate::base::draw::Draw;
+use crate::draw::Draw;
 use crate::events::order::AdminCommand;
 use crate::workload::Hooks;
 use crate::workload::machine::Machine;
@@ -183,7 +183,7 @@ impl<S: Machine + 'static> Testbed<S> {
             let mut have_all_agreed = true;
             for group in testbed.cluster.groups() {
                 testbed.cluster.in_group(group, |cluster| {
-                    let machines = &cluster.world.judge.machines;
+                    let machines = &cluster.world.group.judge.machines;
                     let version = machines.original().commands_version();
                     if machines.agreed_version() < version {
                         have_all_agreed = false;
@@ -391,7 +391,7 @@ impl<S: Machine + 'static> Testbed<S> {
 
     /// Returns the commit index of each group.
     pub(super) fn commit_indexes(&mut self) -> Vec<(GroupId, Index)> {
-        self.of_groups(|world| (world.group, world.commit_index()))
+        self.of_groups(|world| (world.group.id, world.commit_index()))
     }
 
     /// Returns whether an index in the status of a node has reached its goal in each of these groups.
@@ -405,7 +405,7 @@ impl<S: Machine + 'static> Testbed<S> {
             let reached = world.status(node).map(|status| index(&status));
             goals
                 .iter()
-                .any(|(group, goal)| *group == world.group && reached < Some(*goal))
+                .any(|(group, goal)| *group == world.group.id && reached < Some(*goal))
         });
         !lags.contains(&true)
     }
@@ -415,7 +415,7 @@ impl<S: Machine + 'static> Testbed<S> {
         let nodes = self.clients.nodes.clone();
         let mut terms = self.of_groups(|world| {
             let statuses = nodes.iter().filter_map(|node| world.status(*node));
-            (world.group, statuses.map(|status| status.term).max())
+            (world.group.id, statuses.map(|status| status.term).max())
         });
         terms.retain(|(group, _)| group.0 < self.clients.groups);
         terms
@@ -465,6 +465,7 @@ fn pursue<S: Machine>(
     }
     if !cluster
         .world
+        .group
         .orders
         .values()
         .any(|(node, ..)| *node == leader)

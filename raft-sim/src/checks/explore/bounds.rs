@@ -127,7 +127,6 @@ impl Preset {
     pub const ALL: [Self; 6] = [Self::Tiny, Self::A, Self::B, Self::C, Self::D, Self::E];
 
     /// Returns the name on the command line.
-    #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
             Self::Tiny => "tiny",
@@ -140,7 +139,6 @@ impl Preset {
     }
 
     /// Returns the bounds.
-    #[must_use]
     pub const fn bounds(self) -> Bounds {
         let once = Bounds {
             commands: 1,

@@ -12,8 +12,8 @@ use raft_core::{Index, Members, Payload, RoleKind, Time};
 use super::host::{Cause, Host, Parcel, Said};
 use super::names::{EPOCH, Names, Tokens, mix, namings, place_of};
 use super::table::Table;
-use crate::base::panics;
 use crate::judge::{Invariant, Violation};
+use crate::panics;
 
 /// An entry of a log, reduced to the parts that are compared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -127,7 +127,7 @@ impl Course {
             self.sent.extend(sent.map(|sent| (message.id, sent)));
         }
         // The explorer has no steps for these messages.
-        while let Some(message) = self.player.carriers.pop_front() {
+        while let Some(message) = self.player.extensions.pop_front() {
             self.happen(Step::Deliver { message });
         }
         if step.after.restarts() {

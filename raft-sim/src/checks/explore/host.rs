@@ -468,7 +468,7 @@ impl Host {
         let own = envelope.from.member;
         let votes = self.node.status().configuration.is_voter(own);
         let text = match &envelope.body {
-            Body::VoteReply { granted: true } if !voted(envelope.to) => "a vote",
+            Body::VoteReply { granted: true, .. } if !voted(envelope.to) => "a vote",
             // A node that is being removed may be a candidate until the removal is committed, but has no vote
             // (dissertation §4.2.2).
             Body::RequestVote { .. } if votes && !voted(own) => "its vote for itself",

@@ -7,7 +7,7 @@
 //! steps.
 //!
 //! ```
-//! use raft_sim::explore::{Bounds, Limits, explore};
+//! use raft_sim::checks::explore::{Bounds, Limits, explore};
 //!
 //! let bounds = Bounds { commands: 1, timeouts: 1, ..Bounds::SMALLEST };
 //! let explored = explore(&bounds, Limits::default(), |_| {});
@@ -118,7 +118,6 @@ pub struct Explored {
 impl Explored {
     /// Adds the results of two random walks. Keeps the first counterexample. States that both reached count
     /// twice.
-    #[must_use]
     pub fn and(mut self, other: Self) -> Self {
         self.progress.distinct += other.progress.distinct;
         self.progress.generated += other.progress.generated;

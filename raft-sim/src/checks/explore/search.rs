@@ -103,7 +103,6 @@ fn first(kept: &mut Option<Broken>, other: Broken) {
 /// # Panics
 ///
 /// If a bound is out of range.
-#[must_use]
 pub fn explore(bounds: &Bounds, limits: Limits, mut tell: impl FnMut(Progress)) -> Explored {
     bounds.check();
     let catalogue = Catalogue::new(bounds.nodes);

@@ -8,7 +8,7 @@ use super::bounds::Bounds;
 use super::catalogue::Catalogue;
 use super::situation::{Move, Situation, Walker};
 use super::{Counterexample, Explored, Progress, Sometimes};
-use crate::base::draw::Draw;
+use crate::draw::Draw;
 
 /// Number of steps after which a walk continues from another state.
 const STRETCH: u64 = 100;
@@ -30,7 +30,7 @@ struct Place {
 /// The result is never complete, and a counterexample need not have the fewest steps.
 ///
 /// ```
-/// use raft_sim::explore::{Bounds, wander};
+/// use raft_sim::checks::explore::{Bounds, wander};
 ///
 /// let found = wander(&Bounds::WIDEST, 17, 200);
 /// assert!(found.counterexample.is_none() && found.sometimes.committed > 0);
@@ -39,7 +39,6 @@ struct Place {
 /// # Panics
 ///
 /// If a bound is out of range.
-#[must_use]
 pub fn wander(bounds: &Bounds, seed: u64, steps: u64) -> Explored {
     bounds.check();
     let catalogue = Catalogue::new(bounds.nodes);

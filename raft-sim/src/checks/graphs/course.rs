@@ -10,9 +10,9 @@ use std::fmt;
 use raft_core::{Input, NodeId, Options, RequestId, RoleKind, Span, Term, Time};
 
 use super::digraph::Digraph;
-use crate::base::draw::Draw;
-use crate::base::hash::mix;
+use crate::draw::Draw;
 use crate::events::trace::{Happening, Trace};
+use crate::hash::mix;
 use crate::judge::{Invariant, Violation};
 use crate::workload::registers::{RegisterCommand, Registers};
 use crate::world::{Cluster, Network, Setup};
@@ -51,7 +51,6 @@ pub struct Outcome {
 }
 
 /// Returns the election timeout, the unit of time in this module.
-#[must_use]
 pub fn election_timeout() -> Span {
     Options::default().election_timeout
 }
@@ -82,7 +81,6 @@ impl fmt::Display for Course {
 impl Outcome {
     /// Returns whether commits continued steadily from some moment within the time limit, and no term began
     /// after it.
-    #[must_use]
     pub fn is_steady(&self) -> bool {
         self.settled.is_some_and(|span| span <= bound()) && self.late_terms == 0
     }
@@ -102,13 +100,11 @@ impl Course {
     }
 
     /// Runs it.
-    #[must_use]
     pub fn run(&self) -> Outcome {
         Run::new(self).all(self).0
     }
 
     /// Runs it and records the events.
-    #[must_use]
     pub fn trace(&self) -> (Outcome, Trace) {
         let mut run = Run::new(self);
         run.cluster.start_trace();
@@ -142,7 +138,7 @@ impl Run {
 
     /// Returns the result, and the events if they are recorded.
     fn all(mut self, course: &Course) -> (Outcome, Trace) {
-        let result = crate::base::panics::caught(|| {
+        let result = crate::panics::caught(|| {
             self.begin(course.leader);
             if course.round > 0 {
                 self.pass_through_another_graph(course.graph.nodes());
@@ -155,7 +151,8 @@ impl Run {
         }
         self.outcome.violation = self.cluster.violation().cloned();
         self.outcome.events = self.cluster.events();
-        (self.outcome, self.cluster.world.trace.unwrap_or_default())
+        let trace = self.cluster.world.group.trace.take();
+        (self.outcome, trace.unwrap_or_default())
     }
 
     /// Elects the wanted leader while all nodes are connected. The last command may still be in flight at the
@@ -261,7 +258,7 @@ impl Run {
     }
 
     fn report(&mut self, invariant: Invariant, text: String) {
-        self.cluster.world.judge.report(None, invariant, text);
+        self.cluster.world.group.judge.report(None, invariant, text);
     }
 
     /// Returns the highest term of any node.
@@ -291,12 +288,12 @@ impl Run {
     }
 
     fn run_to(&mut self, end: Time) {
-        let mut acknowledged = self.cluster.world.judge.requests.acknowledged;
+        let mut acknowledged = self.cluster.world.group.judge.requests.acknowledged;
         while self.cluster.next_event().is_some_and(|at| at <= end)
             && self.cluster.violation().is_none()
         {
             self.cluster.step();
-            let now_acknowledged = self.cluster.world.judge.requests.acknowledged;
+            let now_acknowledged = self.cluster.world.group.judge.requests.acknowledged;
             if now_acknowledged > acknowledged {
                 acknowledged = now_acknowledged;
                 self.collect_answers();
@@ -317,7 +314,6 @@ impl Run {
 }
 
 /// Formats a time in election timeouts, with two decimals.
-#[must_use]
 pub fn timeouts(span: Span) -> String {
     let hundredths = span.0 * 100 / election_timeout().0;
     format!("{}.{:02}", hundredths / 100, hundredths % 100)

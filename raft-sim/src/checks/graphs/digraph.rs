@@ -7,21 +7,21 @@ use std::fmt;
 
 use raft_core::NodeId;
 
-use crate::base::draw::Draw;
-use crate::tools::explore::names::namings;
+use crate::checks::explore::names::namings;
+use crate::draw::Draw;
 
 /// The one-way links between some nodes.
 ///
 /// Printed as `1-2 2>3`: a dash for a link in both directions, an arrowhead for one direction.
 ///
 /// ```
-/// use raft_sim::graphs::Digraph;
+/// use raft_sim::checks::graphs::Digraph;
 ///
 /// let graph = Digraph::parse(5, "1-2 1-3 2-3 4>1")?;
 /// assert!(graph.has_mutual_majority());
 /// assert_eq!(graph.links(), 7);
 /// assert_eq!(graph.to_string(), "1-2 1-3 2-3 4>1");
-/// # Ok::<(), raft_sim::graphs::LinksError>(())
+/// # Ok::<(), raft_sim::checks::graphs::LinksError>(())
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Digraph {
@@ -89,7 +89,6 @@ impl Digraph {
     /// # Panics
     ///
     /// If `nodes` is 0 or more than [`NODES_MAX`].
-    #[must_use]
     pub fn shapes(nodes: u32) -> Vec<Self> {
         assert!((1..=NODES_MAX).contains(&nodes), "expected 1 to 5 nodes");
         let renamings = Renaming::all(nodes);
@@ -152,13 +151,11 @@ impl Digraph {
     }
 
     /// Returns the number of nodes.
-    #[must_use]
     pub const fn nodes(self) -> u32 {
         self.nodes
     }
 
     /// Returns the number of one-way links.
-    #[must_use]
     pub const fn links(self) -> u32 {
         self.bits.count_ones()
     }
@@ -172,20 +169,18 @@ impl Digraph {
     }
 
     /// Returns the missing links.
-    pub fn cut_links(self) -> impl Iterator<Item = (NodeId, NodeId)> {
+    pub(crate) fn cut_links(self) -> impl Iterator<Item = (NodeId, NodeId)> {
         let missing = pairs(self.nodes).filter(move |(from, to)| !self.has(*from, *to));
         missing.map(|(from, to)| (name(from), name(to)))
     }
 
     /// Returns the size of a majority.
-    #[must_use]
     pub const fn majority(self) -> u32 {
         self.nodes / 2 + 1
     }
 
     /// Returns the size of the largest fully connected set: every two nodes of it have links in both directions.
-    #[must_use]
-    pub fn largest_mutual_set(self) -> u32 {
+    pub(crate) fn largest_mutual_set(self) -> u32 {
         let is_mutual = |set: &u32| {
             let inside = |node: u32| set & 1 << node != 0;
             pairs(self.nodes)
@@ -196,14 +191,12 @@ impl Digraph {
     }
 
     /// Returns whether some majority is fully connected, in both directions.
-    #[must_use]
     pub fn has_mutual_majority(self) -> bool {
         self.largest_mutual_set() >= self.majority()
     }
 
     /// Returns the nodes with links in both directions to a majority, themselves included. No other node can win
     /// an election.
-    #[must_use]
     pub fn centers(self) -> Vec<NodeId> {
         let nodes = (0..self.nodes).map(name);
         let is_center =
@@ -212,15 +205,14 @@ impl Digraph {
     }
 
     /// Returns the nodes that have links in both directions with `node`.
-    pub fn linked_with(self, node: NodeId) -> impl Iterator<Item = NodeId> {
+    pub(crate) fn linked_with(self, node: NodeId) -> impl Iterator<Item = NodeId> {
         let own = move |(from, to): &(u32, u32)| name(*from) == node && self.is_mutual(*from, *to);
         pairs(self.nodes).filter(own).map(|(_, to)| name(to))
     }
 
     /// Returns one node of each kind. Two nodes are of the same kind if some renaming maps one to the other and
     /// keeps the graph unchanged.
-    #[must_use]
-    pub fn kinds_of_nodes(self) -> Vec<NodeId> {
+    pub(crate) fn kinds_of_nodes(self) -> Vec<NodeId> {
         let mut renamings = Renaming::all(self.nodes);
         renamings.retain(|renaming| renaming.image(self.bits) == self.bits);
         let least = |node: u32| {

@@ -7,48 +7,47 @@ use crate::analysis::sweep::Broken;
 
 /// The results of one graph, written as a line of JSON.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct GraphRecord {
+struct GraphRecord {
     /// Version of the simulator.
-    pub version: &'static str,
+    version: &'static str,
     /// Number of nodes.
-    pub nodes: u32,
+    nodes: u32,
     /// Remaining links.
-    pub graph: String,
+    graph: String,
     /// Number of links; each direction counts.
-    pub links: u32,
+    links: u32,
     /// Size of the largest fully connected set of nodes.
-    pub mutual: u32,
+    mutual: u32,
     /// Nodes with links in both directions to a majority.
-    pub centers: Vec<u64>,
+    centers: Vec<u64>,
     /// Results of the runs.
-    pub courses: Vec<CourseRecord>,
+    courses: Vec<CourseRecord>,
 }
 
 /// The result of one run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct CourseRecord {
+struct CourseRecord {
     /// Leader when the links were cut.
-    pub leader: u64,
+    leader: u64,
     /// Number of the random draw.
-    pub round: u64,
+    round: u64,
     /// Time from the cut until the first new command was known to be committed.
-    pub committed_ns: Option<u64>,
+    committed_ns: Option<u64>,
     /// Time from the cut until commits continued without a long pause.
-    pub settled_ns: Option<u64>,
+    settled_ns: Option<u64>,
     /// Terms that began after the time limit.
-    pub late_terms: u64,
+    late_terms: u64,
     /// Leaders elected after the cut.
-    pub elections: u64,
+    elections: u64,
     /// Number of events.
-    pub events: u64,
+    events: u64,
     /// Violated invariant.
-    pub violation: Option<Broken>,
+    violation: Option<Broken>,
 }
 
 impl GraphReport {
     /// Returns the JSON record of the graph.
-    #[must_use]
-    pub fn record(&self) -> GraphRecord {
+    pub fn record(&self) -> impl Serialize + use<> {
         let courses = self.courses.iter().map(|(course, outcome)| CourseRecord {
             leader: course.leader.0,
             round: course.round,

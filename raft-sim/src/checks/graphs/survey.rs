@@ -21,7 +21,6 @@ pub struct GraphReport {
 
 impl GraphReport {
     /// Runs a graph `rounds` times with each kind of node as the leader at the cut.
-    #[must_use]
     pub fn run(graph: Digraph, rounds: u64) -> Self {
         let courses = Course::all_of(graph, rounds);
         let courses = courses.map(|course| (course, course.run())).collect();
@@ -84,7 +83,6 @@ pub struct Survey {
 
 impl Survey {
     /// Creates a summary of graphs that all have `nodes` nodes. Keeps the order of the reports.
-    #[must_use]
     pub const fn new(nodes: u32, rounds: u64, reports: Vec<GraphReport>) -> Self {
         Self {
             nodes,
@@ -94,20 +92,17 @@ impl Survey {
     }
 
     /// Returns the reports, one for each graph.
-    #[must_use]
     pub fn reports(&self) -> &[GraphReport] {
         &self.reports
     }
 
     /// Returns whether any graph has a node with links to and from a majority. Only such graphs can make progress.
-    #[must_use]
     pub fn proves_something(&self) -> bool {
         let mut graphs = self.reports.iter().map(|report| report.graph);
         graphs.any(|graph| !graph.centers().is_empty())
     }
 
     /// Returns whether any run violates an invariant.
-    #[must_use]
     pub fn is_broken(&self) -> bool {
         self.reports.iter().flat_map(GraphReport::broken).count() > 0
     }

@@ -10,10 +10,10 @@ use raft_core::replica::{
 use raft_core::{Bytes, Consistency, EntryId, GroupId, Index, NodeId, Span, Time};
 use serde::ser::{Serialize, SerializeTuple, Serializer};
 
-use crate::base::text::shortened;
 use crate::client::conversions::ClientQuery;
-use crate::client::mishap::RemoteMishap;
+use crate::client::fault::RemoteFault;
 use crate::client::story::ToldCall;
+use crate::excerpts::shortened;
 use crate::workload::erased::{ErasedMachine, ErasedQuery, ErasedReply};
 use crate::workload::events::events_text;
 use crate::workload::machine::{OpId, Watched, Witnessed, command_text, header_bytes, padded_op};
@@ -59,7 +59,7 @@ pub(super) struct Call {
     pub(super) kind: Kind,
     pub(super) began: Time,
     pub(super) timeout: Span,
-    pub(super) mishap: Option<RemoteMishap>,
+    pub(super) fault: Option<RemoteFault>,
     /// The end of the outage that has begun with it.
     pub(super) disturbs_until: Option<Time>,
     /// Whether its client has crashed before its result.
@@ -141,7 +141,7 @@ impl QueryCodec {
 impl Call {
     /// Returns its id for the invariant checker.
     pub(super) const fn op(&self) -> OpId {
-        let padding = if let Some(RemoteMishap::LargeCommand(bytes)) = self.mishap {
+        let padding = if let Some(RemoteFault::LargeCommand(bytes)) = self.fault {
             bytes
         } else {
             PADDING_BYTES
@@ -187,14 +187,14 @@ impl Call {
         let applied = self
             .applied
             .map_or(String::new(), |index| format!("applied as entry {index}; "));
-        let disturbs_until = match &self.mishap {
-            Some(RemoteMishap::Disturbance { lasts, .. } | RemoteMishap::SlowQuery(lasts)) => {
+        let disturbs_until = match &self.fault {
+            Some(RemoteFault::Disturbance { lasts, .. } | RemoteFault::SlowQuery(lasts)) => {
                 Some(self.began + *lasts)
             }
-            Some(RemoteMishap::Outage { .. } | RemoteMishap::Overdue(_)) => {
+            Some(RemoteFault::Outage { .. } | RemoteFault::Overdue(_)) => {
                 self.disturbs_until.or(Some(self.began))
             }
-            Some(RemoteMishap::LargeCommand(_) | RemoteMishap::Expiry) => Some(self.began),
+            Some(RemoteFault::LargeCommand(_) | RemoteFault::Expiry) => Some(self.began),
             None => is_named.then_some(self.began),
         };
         ToldCall {

@@ -17,7 +17,7 @@ use super::call::{Call, Kind, Read, Value, decode_padded};
 use super::link::{FarEnd, Link, NEVER, Stream};
 use super::ports::{address_of, applied_in};
 use super::site::RemoteSite;
-use crate::client::mishap::RemoteMishap;
+use crate::client::fault::RemoteFault;
 use crate::client::site::WAY;
 
 /// The rate of a slow link, in bytes per second.
@@ -73,7 +73,7 @@ impl ClientProcess {
 
 impl RemoteSite {
     pub(super) fn add_client(&mut self) -> usize {
-        let follows_recovery = self.mishaps.clients_follow_recovery;
+        let follows_recovery = self.faults.clients_follow_recovery;
         let mut nodes = self.run.cluster.nodes();
         nodes.rotate_left(self.settings.pick(&[0, 0, 1, 2]));
         let mut options = ClientOptions::new(nodes.iter().copied().map(address_of));
@@ -115,7 +115,7 @@ impl RemoteSite {
         group: Option<GroupId>,
         kind: Kind,
         timeout: Span,
-        mishap: Option<RemoteMishap>,
+        fault: Option<RemoteFault>,
     ) {
         if matches!(kind, Kind::Query(Read::Stale, _)) {
             self.divert(client);
@@ -130,7 +130,7 @@ impl RemoteSite {
             kind,
             began,
             timeout,
-            mishap: None,
+            fault: None,
             disturbs_until: None,
             is_abandoned: false,
             floor: Index(0),
@@ -140,7 +140,7 @@ impl RemoteSite {
             outcome: None,
         };
         let options = &self.run.cluster.world.setup.options;
-        call.mishap = mishap.filter(|mishap| self.mishaps.schedule(mishap, &call, options));
+        call.fault = fault.filter(|fault| self.faults.schedule(fault, &call, options));
         self.calls.insert(number, call);
         self.open.insert(number);
         self.paused.insert((sent, number));

@@ -16,7 +16,7 @@ impl RemoteSite {
             let has_crashed = self.clients.iter().any(|client| client.has_crashed);
             coverage.note_outcome("a crash of its process", has_crashed);
         }
-        note_deadlines(&self.run, self.mishaps.has_outlasted_deadlines, coverage);
+        note_deadlines(&self.run, self.faults.has_outlasted_deadlines, coverage);
     }
 }
 

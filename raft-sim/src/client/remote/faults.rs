@@ -1,6 +1,6 @@
-//! The mishaps during the calls of remote clients.
+//! The faults during the calls of remote clients.
 //!
-//! Invariant: mishaps of one class do not overlap, so that a client that keeps trying gets through.
+//! Invariant: call faults of one class do not overlap, so that a client that keeps trying gets through.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,9 +11,9 @@ use raft_core::{GroupId, NodeId, Options, Span, Time};
 use super::call::{Call, Kind};
 use super::link::{FarEnd, Stream};
 use super::site::RemoteSite;
-use crate::base::draw::Draw;
-use crate::client::mishap::{Disturbance, NODES, RemoteMishap};
+use crate::client::fault::{Disturbance, NODES, RemoteFault};
 use crate::client::site::CALM;
+use crate::draw::Draw;
 use crate::simulation::{Fault, FaultKind, MILLI, TOLERATED, Target};
 use crate::workload::machine::place;
 
@@ -29,9 +29,9 @@ enum Class {
     Process,
 }
 
-/// The mishaps of a run.
+/// The call faults of a run.
 #[derive(Default)]
-pub(super) struct Mishaps {
+pub(super) struct FaultState {
     pub(super) allows_replacement: bool,
     /// Whether new clients move on to the cluster that replaces their own.
     pub(super) clients_follow_recovery: bool,
@@ -50,8 +50,8 @@ pub(super) struct Mishaps {
     pub(super) has_outlasted_deadlines: bool,
 }
 
-impl RemoteMishap {
-    /// Draws a mishap for this share of the calls.
+impl RemoteFault {
+    /// Draws a fault for this share of the calls.
     pub(super) fn draw(draw: &mut Draw, percent: u64, may_crash: bool) -> Option<Self> {
         if !draw.percent(percent) {
             return None;
@@ -105,28 +105,23 @@ impl RemoteMishap {
     }
 }
 
-impl Mishaps {
-    /// Returns whether a mishap can happen to a new call, and plans it if so.
-    pub(super) fn schedule(
-        &mut self,
-        mishap: &RemoteMishap,
-        call: &Call,
-        options: &Options,
-    ) -> bool {
-        match mishap {
-            RemoteMishap::LargeCommand(bytes) => {
+impl FaultState {
+    /// Returns whether a fault can happen to a new call, and plans it if so.
+    pub(super) fn schedule(&mut self, fault: &RemoteFault, call: &Call, options: &Options) -> bool {
+        match fault {
+            RemoteFault::LargeCommand(bytes) => {
                 matches!(&call.kind, Kind::Command(command) if 2 * (bytes + command.len() as u64) <= options.command_bytes_max)
             }
-            RemoteMishap::Expiry => matches!(call.kind, Kind::Command(_)),
-            RemoteMishap::Overdue(_) => true,
-            RemoteMishap::Outage { after, .. } => {
+            RemoteFault::Expiry => matches!(call.kind, Kind::Command(_)),
+            RemoteFault::Overdue(_) => true,
+            RemoteFault::Outage { after, .. } => {
                 self.due.insert((call.began + *after, call.number))
             }
-            RemoteMishap::SlowQuery(takes) => {
+            RemoteFault::SlowQuery(takes) => {
                 matches!(call.kind, Kind::Query(..))
                     && self.reserve(Class::Query, call.began, *takes)
             }
-            RemoteMishap::Disturbance { kind, after, lasts } => {
+            RemoteFault::Disturbance { kind, after, lasts } => {
                 let class = match kind {
                     Disturbance::Replacement if !self.allows_replacement => return false,
                     Disturbance::Crash | Disturbance::Pause => Class::Process,
@@ -165,20 +160,20 @@ impl Mishaps {
 impl RemoteSite {
     pub(super) fn strike_due(&mut self) {
         while self
-            .mishaps
+            .faults
             .due
             .first()
             .is_some_and(|(due, _)| *due <= self.now())
-            && let Some((_, number)) = self.mishaps.due.pop_first()
+            && let Some((_, number)) = self.faults.due.pop_first()
         {
-            match self.calls[&number].mishap.clone() {
-                Some(RemoteMishap::Disturbance { kind, lasts, .. }) => {
+            match self.calls[&number].fault.clone() {
+                Some(RemoteFault::Disturbance { kind, lasts, .. }) => {
                     self.strike(number, kind, lasts)
                 }
-                Some(RemoteMishap::Outage { kind, timeouts, .. }) => {
+                Some(RemoteFault::Outage { kind, timeouts, .. }) => {
                     self.outlast_timeouts(number, kind, timeouts)
                 }
-                Some(RemoteMishap::Overdue(kind)) => self.outlast_deadlines(number, kind),
+                Some(RemoteFault::Overdue(kind)) => self.outlast_deadlines(number, kind),
                 Some(_) | None => {}
             }
         }
@@ -226,7 +221,7 @@ impl RemoteSite {
                     .into_iter()
                     .find(|other| ![node, leader].contains(other))
                     .unwrap_or(node);
-                self.mishaps.lag = Some((other, self.now() + lasts));
+                self.faults.lag = Some((other, self.now() + lasts));
                 self.fault(
                     other,
                     group,
@@ -252,7 +247,7 @@ impl RemoteSite {
     /// Lets a client reach only the node that lags, if there is one. Otherwise a stale query would almost always see the client's own writes.
     pub(super) fn divert(&mut self, client: usize) {
         let now = self.now();
-        let Some((lagging, until)) = self.mishaps.lag.filter(|(_, until)| now < *until) else {
+        let Some((lagging, until)) = self.faults.lag.filter(|(_, until)| now < *until) else {
             return;
         };
         self.hinder_all();
@@ -359,7 +354,7 @@ impl RemoteSite {
             self.block(client, node, until);
         }
         self.clients[client].disconnected = until.max(self.clients[client].disconnected);
-        self.mishaps.impair(node, until);
+        self.faults.impair(node, until);
     }
 
     /// Ends links at both ends, and drops the bytes on their way.
@@ -392,7 +387,7 @@ impl RemoteSite {
         };
         impaired
             .into_iter()
-            .for_each(|node| self.mishaps.impair(node, at + lasts));
+            .for_each(|node| self.faults.impair(node, at + lasts));
         self.note(format!(
             "a fault strikes node {node} for {} ms ({})",
             lasts.0 / MILLI,
@@ -413,11 +408,11 @@ impl RemoteSite {
             self.stop_port(node);
         }
         self.run = (self.launch)(self.now());
-        self.mishaps.replaced = self.now();
+        self.faults.replaced = self.now();
         for client in &mut self.clients {
             client.is_stranded = !client.follows_recovery;
         }
-        self.histories.clear();
+        self.commit_progress.clear();
         self.open
             .clone()
             .into_iter()

@@ -11,13 +11,13 @@ use raft_core::{EntryId, GroupId, NodeId, Span, Time};
 
 use super::call::{Kind, QueryCodec, Read, Value};
 use super::site::RemoteSite;
-use crate::base::draw::Draw;
 use crate::client::conversions::Conversions;
 use crate::client::environment::Environment;
-use crate::client::mishap::{Mishap, RemoteMishap};
+use crate::client::fault::{CallFault, RemoteFault};
 use crate::client::shared_site::SharedSite;
 use crate::client::site::WAY;
 use crate::client::tasks::TaskHandle;
+use crate::draw::Draw;
 use crate::simulation::{READY, Runner, Simulation, TURN};
 use crate::workload::upgrade::VersionedMachine;
 use crate::workload::{Idle, RemoteMachine, Workload};
@@ -25,7 +25,7 @@ use crate::workload::{Idle, RemoteMachine, Workload};
 /// Three servers or hosts, each with a [`Port`](raft_core::remote::Port). Commands may have up to 256 KiB.
 ///
 /// The seed determines the limits of the ports, and the rate of the links. It also gives calls
-/// their mishaps: a link is slow, stalls or is reset, a node fails or restarts, sessions expire, a query takes long, or commands and
+/// their call faults: a link is slow, stalls or is reset, a node fails or restarts, sessions expire, a query takes long, or commands and
 /// replies are large.
 ///
 /// From seed 7 on, eight seeds in ten also have outages: a client reaches no node, a majority is down, or a process pauses or
@@ -199,11 +199,11 @@ impl<Old: RemoteMachine, New: RemoteMachine> RemoteCluster<VersionedMachine<Old,
 }
 
 impl<S: RemoteMachine> RemoteCluster<S> {
-    /// Allows a further mishap: an empty cluster takes the addresses of this one, whose data is lost.
+    /// Allows a further call fault: an empty cluster takes the addresses of this one, whose data is lost.
     /// The calls of clients that have met this one then fail.
     #[must_use]
     pub fn replaceable(self) -> Self {
-        self.site.borrow_mut().mishaps.allows_replacement = true;
+        self.site.borrow_mut().faults.allows_replacement = true;
         self
     }
 
@@ -211,7 +211,7 @@ impl<S: RemoteMachine> RemoteCluster<S> {
     /// so that they move on to a [replacement](Self::replaceable).
     #[must_use]
     pub fn following_recovery(self) -> Self {
-        self.site.borrow_mut().mishaps.clients_follow_recovery = true;
+        self.site.borrow_mut().faults.clients_follow_recovery = true;
         self
     }
 
@@ -397,7 +397,7 @@ impl<S: RemoteMachine> RemoteClient<S> {
     /// Looks at the state after all committed commands, like [`Connection::inspect`](crate::client::Connection::inspect).
     pub fn inspect<T>(&self, inspect: impl FnOnce(&S) -> T) -> T {
         let site = self.cluster.site.borrow();
-        let original = site.world(self.group).judge.machines.original();
+        let original = site.group(self.group).judge.machines.original();
         inspect(self.cluster.conversions.machine(original))
     }
 
@@ -433,25 +433,25 @@ impl<S: RemoteMachine> RemoteClient<S> {
         }
     }
 
-    /// Begins a call with the mishap that it draws, and returns its number.
+    /// Begins a call with the fault that it draws, and returns its number.
     fn begin(&self, kind: Kind) -> usize {
         let may_crash = self.cluster.site.borrow().clients[self.client]
             .task
             .is_some();
         let percents = if may_crash { [10, 25, 50] } else { [3, 10, 30] };
         let draw = |draw: &mut Draw, percent| {
-            RemoteMishap::draw(draw, percent, may_crash).map(Mishap::Remote)
+            RemoteFault::draw(draw, percent, may_crash).map(CallFault::Remote)
         };
         let draw_outage = |draw: &mut Draw, aim| {
-            Some(Mishap::Remote(RemoteMishap::draw_outage(
+            Some(CallFault::Remote(RemoteFault::draw_outage(
                 draw, aim, may_crash,
             )))
         };
-        let (number, mishap) = self
+        let (number, fault) = self
             .environment()
             .next_request(percents, &draw, &draw_outage);
-        let mishap = if let Some(Mishap::Remote(mishap)) = mishap {
-            Some(mishap)
+        let fault = if let Some(CallFault::Remote(fault)) = fault {
+            Some(fault)
         } else {
             None
         };
@@ -461,7 +461,7 @@ impl<S: RemoteMachine> RemoteClient<S> {
             self.group,
             kind,
             self.timeout,
-            mishap,
+            fault,
         );
         number
     }

@@ -7,8 +7,8 @@ use std::collections::VecDeque;
 use raft_core::remote::LinkId;
 use raft_core::{Bytes, NodeId, Span, Time};
 
-use crate::base::draw::Draw;
 use crate::client::site::WAY;
+use crate::draw::Draw;
 
 pub(super) const NEVER: Time = Time(u64::MAX);
 /// The bytes that a stream holds until its receiver reads.

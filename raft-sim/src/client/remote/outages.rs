@@ -4,9 +4,9 @@ use raft_core::{GroupId, NodeId, Span, Time};
 
 use super::call::Call;
 use super::site::RemoteSite;
-use crate::base::draw::Draw;
-use crate::client::mishap::{OutageKind, RemoteMishap};
+use crate::client::fault::{OutageKind, RemoteFault};
 use crate::client::outage::Aim;
+use crate::draw::Draw;
 use crate::simulation::{FaultKind, MILLI};
 
 /// The time in which a new deadline gets its time on the replicated clock. An outage lasts so long before its length is known.
@@ -16,7 +16,7 @@ const ON_THE_WAY: Span = Span(1);
 /// The longest timeout that an outage outlasts with running nodes. All nodes are down for a longer one, which takes no events.
 const RUNNING_MAX: Span = Span::from_millis(60_000);
 
-impl RemoteMishap {
+impl RemoteFault {
     pub(super) fn draw_outage(draw: &mut Draw, aim: Aim, may_crash: bool) -> Self {
         use OutageKind::{Crash, NoMajority, Pause, Unreachable};
 
@@ -64,20 +64,20 @@ impl RemoteSite {
     pub(super) fn strike_holder(&mut self, number: usize) {
         let call = &self.calls[&number];
         let client = call.client;
-        let machines = &self.world(call.group).judge.machines;
+        let machines = &self.group(call.group).judge.machines;
         if call
             .applied
             .is_some_and(|index| machines.has_set_deadline(index))
         {
             self.clients[client].deadline_group = Some(call.group.unwrap_or(GroupId(0)));
         }
-        if let Some(RemoteMishap::Overdue(kind)) = call.mishap
+        if let Some(RemoteFault::Overdue(kind)) = call.fault
             && !call.is_abandoned
             && self.pending_deadlines(client).is_some()
         {
             let until = self.now() + SETTING_TIME;
             self.impose(number, kind, until, true);
-            self.mishaps.due.insert((until, number));
+            self.faults.due.insert((until, number));
         }
     }
 
@@ -89,7 +89,7 @@ impl RemoteSite {
             .unwrap_or_default();
         let lasts = self.outages.begin(now, &deadlines);
         if let Some(lasts) = lasts {
-            self.mishaps.has_outlasted_deadlines |= lasts > deadlines[0];
+            self.faults.has_outlasted_deadlines |= lasts > deadlines[0];
             self.impose(number, kind, now + lasts, true);
         }
         let since = Time(now.0 - SETTING_TIME.0);
@@ -99,7 +99,7 @@ impl RemoteSite {
     /// Returns the distances of the deadlines in the group in which a client has set one, unless none is left there.
     fn pending_deadlines(&self, client: usize) -> Option<Vec<Span>> {
         let group = self.key(self.clients[client].deadline_group?);
-        let machines = &self.world(group).judge.machines;
+        let machines = &self.group(group).judge.machines;
         machines
             .next_deadline()
             .map(|_| machines.deadline_distances())
@@ -110,7 +110,7 @@ impl RemoteSite {
         let client = self.calls[&number].client;
         let lasts = until - self.now();
         self.hinder_all();
-        self.mishaps.quiet_at = self.mishaps.quiet_at.max(until);
+        self.faults.quiet_at = self.faults.quiet_at.max(until);
         match kind {
             OutageKind::Unreachable => self.disconnect(client, until, resets),
             OutageKind::NoMajority => self.stop_nodes(Some(self.clients[client].node), lasts),

@@ -16,8 +16,8 @@ use raft_core::{Bytes, ClusterId, GroupId, Index, NodeId, RequestId, Span, Time}
 use super::call::{Kind, encode_padded};
 use super::link::{FarEnd, Link, NEVER};
 use super::site::RemoteSite;
-use crate::base::draw::Draw;
-use crate::client::mishap::RemoteMishap;
+use crate::client::fault::RemoteFault;
+use crate::draw::Draw;
 use crate::workload::erased::{ErasedMachine, ErasedReply};
 use crate::workload::machine::{Watched, Witnessed, place};
 use crate::world::{Cluster, WorkDone};
@@ -85,11 +85,8 @@ fn replica_of(
     node: NodeId,
     group: Option<GroupId>,
 ) -> Result<&Replica<Watched<ErasedMachine>>, Absence> {
-    let world = cluster.world_of(group);
     cluster.replica_in(group, node).ok_or_else(|| match group {
-        Some(group) if !world.is_some_and(|world| world.has_store(node)) => {
-            Absence::NoReplica(group)
-        }
+        Some(group) if !cluster.has_store_in(Some(group), node) => Absence::NoReplica(group),
         Some(_) | None => Absence::Stopping,
     })
 }
@@ -175,7 +172,10 @@ impl Server {
             return self.process.is_some() != cluster.is_up(node);
         };
         let has_changed = |(group, known): (&_, &_)| published(cluster, node, *group) != *known;
-        let mut done = cluster.worlds().flat_map(|world| &world.port_work.done);
+        let mut done = cluster
+            .world
+            .groups()
+            .flat_map(|group| &group.port_work.done);
         done.any(|done| done.node == node) || process.followed.iter().any(has_changed)
     }
 
@@ -308,15 +308,16 @@ impl RemoteSite {
     /// Tells a port of the work that has ended, and of changed replicas.
     fn take_news(&mut self, node: NodeId) {
         let now = self.now();
-        let worlds = self
+        let groups = self
             .run
             .cluster
-            .worlds()
-            .filter(|world| !world.port_work.done.is_empty());
-        for group in Vec::from_iter(worlds.map(|world| world.group)) {
+            .world
+            .groups()
+            .filter(|group| !group.port_work.done.is_empty());
+        for group in Vec::from_iter(groups.map(|group| group.id)) {
             let mut done = Vec::new();
             self.run.cluster.in_group(group, |cluster| {
-                done = take(&mut cluster.world.port_work.done)
+                done = take(&mut cluster.world.group.port_work.done)
             });
             done.into_iter()
                 .for_each(|done| self.work_ended(group, done));
@@ -427,7 +428,7 @@ impl RemoteSite {
             job.query = Some(received.call);
             let call = self.calls.get(&received.call)?;
             let is_new = matches!(&call.kind, Kind::Query(_, query) if query.needs_new_program);
-            let is_readable = !is_new || !self.world(group).runs_old_program(node);
+            let is_readable = !is_new || !self.run.cluster.runs_old_program_in(group, node);
             is_readable.then_some(received.query)
         });
         let work = decoded.inspect_err(|_| self.note_refusal(job.client))?;
@@ -457,7 +458,7 @@ impl RemoteSite {
         let response = self.encode(node, &job, done.response);
         let executed = job.query.filter(|_| done.failure.is_none());
         if let Some(number) = executed
-            && let Some(RemoteMishap::SlowQuery(takes)) = self.calls[&number].mishap
+            && let Some(RemoteFault::SlowQuery(takes)) = self.calls[&number].fault
         {
             let until = now + takes;
             self.check_execution(node, number);
@@ -466,7 +467,7 @@ impl RemoteSite {
                 takes.0 / 1_000_000
             ));
             self.run.cluster.hangs(node).group_calls = Some((group, until));
-            self.mishaps.quiet_at = self.mishaps.quiet_at.max(until);
+            self.faults.quiet_at = self.faults.quiet_at.max(until);
             self.process(node).slow_queries.push(SlowQuery {
                 job,
                 until,

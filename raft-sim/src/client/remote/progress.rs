@@ -9,7 +9,7 @@ use raft_core::{GroupId, Index, NodeId, Options, Span, Time};
 use super::call::{Call, Kind, Value};
 use super::ports::SlowQuery;
 use super::site::RemoteSite;
-use crate::client::mishap::RemoteMishap;
+use crate::client::fault::RemoteFault;
 use crate::judge::Invariant;
 use crate::simulation::MILLI;
 use crate::workload::machine::place;
@@ -44,11 +44,11 @@ impl RemoteSite {
         let now = self.now();
         for node in self.run.cluster.nodes() {
             if self.servers[place(node)].process.is_none() {
-                self.mishaps.impair(node, now);
+                self.faults.impair(node, now);
             }
         }
         if !self.is_created() {
-            self.mishaps.replaced = now;
+            self.faults.replaced = now;
         }
         if now < self.progress_due {
             return;
@@ -113,7 +113,7 @@ impl RemoteSite {
     }
 
     fn is_impaired(&self, node: NodeId, group: Option<GroupId>, since: Time) -> bool {
-        self.mishaps
+        self.faults
             .impaired_until
             .get(&node)
             .is_some_and(|until| *until >= since)
@@ -122,8 +122,9 @@ impl RemoteSite {
 
     fn is_hindered(&self, call: &Call) -> bool {
         let now = self.now();
-        let world = self.world(call.group);
-        let members = Vec::from_iter(world.nodes().filter(|node| world.has_store(*node)));
+        let cluster = &self.run.cluster;
+        let mut members = cluster.nodes();
+        members.retain(|node| cluster.has_store_in(call.group, *node));
         let impaired = members
             .iter()
             .filter(|node| self.is_impaired(**node, call.group, now))
@@ -136,52 +137,54 @@ impl RemoteSite {
         let waits_for_query = slow_queries.any(|query| query.job.query == Some(call.number));
         // A backup stays with its cluster, which may be at an address that does not answer.
         let seeks_its_cluster = now < self.clients[call.client].disconnected
-            && matches!(call.kind, Kind::Backup(_, Some((position, _))) if position.cluster != world.cluster_id());
+            && matches!(call.kind, Kind::Backup(_, Some((position, _))) if position.cluster != self.group(call.group).cluster);
         lacks_nodes
             || seeks_its_cluster
             || waits_for_query
-            || self.mishaps.replaced == now
+            || self.faults.replaced == now
             || self.clients[call.client].is_stranded
             || now < self.clients[call.client].slow_until
     }
 
     fn may_fail(&self, call: &Call) -> bool {
-        let world = self.world(call.group);
+        let cluster = &self.run.cluster;
         let is_impossible = match &call.kind {
             // No other node can take the snapshot for one that has no replica, or a fault.
             Kind::Backup(node, _) => {
-                !world.has_store(*node) || self.is_impaired(*node, call.group, call.began)
+                !cluster.has_store_in(call.group, *node)
+                    || self.is_impaired(*node, call.group, call.began)
             }
             // The state machine has no outbox, or its state is known to be wrong.
-            Kind::Events(..) => world
+            Kind::Events(..) => cluster
+                .world
                 .nodes()
-                .filter_map(|node| self.run.cluster.replica_in(call.group, node))
+                .filter_map(|node| cluster.replica_in(call.group, node))
                 .any(|replica| replica.event_log().is_err()),
             // It exceeds `command_bytes_max`.
             Kind::Command(command) => command.len() > 256 << 10,
             // A query that was found executing ends with its link.
-            Kind::Query(..) => matches!(call.mishap, Some(RemoteMishap::SlowQuery(_))),
+            Kind::Query(..) => matches!(call.fault, Some(RemoteFault::SlowQuery(_))),
             Kind::Position => false,
         };
         let is_late = self.now() + TOLERANCE >= call.began + call.timeout;
         is_impossible
             || is_late
             || self.clients[call.client].is_stranded
-            || self.clients[call.client].refused.max(self.mishaps.replaced) >= call.began
+            || self.clients[call.client].refused.max(self.faults.replaced) >= call.began
     }
 
     fn has_old_event(&self, call: &Call, after: Position, filter: &Filter) -> bool {
         let commits = self
-            .histories
+            .commit_progress
             .get(&call.group)
             .into_iter()
-            .flat_map(|history| &history.commits);
+            .flat_map(|progress| &progress.commits);
         let old = commits
             .take_while(|(at, _)| *at + self.scaled(NEWS_MAX) <= call.began)
             .last()
             .map_or(Index(0), |(_, index)| *index);
         let mut events = self
-            .world(call.group)
+            .group(call.group)
             .judge
             .events_after(after)
             .into_iter()
@@ -191,18 +194,14 @@ impl RemoteSite {
 
     /// Returns whether a node that the client could use all the time has the events after a position.
     fn could_serve(&self, call: &Call, after: Position) -> bool {
-        let world = self.world(call.group);
+        let cluster = &self.run.cluster;
         let since = Time(call.began.0.saturating_sub(self.scaled(NEWS_MAX).0));
-        let healthy = world
+        let healthy = cluster
+            .world
             .nodes()
             .filter(|node| !self.is_impaired(*node, call.group, since));
-        let mut logs = healthy.filter_map(|node| {
-            self.run
-                .cluster
-                .replica_in(call.group, node)?
-                .event_log()
-                .ok()
-        });
+        let mut logs =
+            healthy.filter_map(|node| cluster.replica_in(call.group, node)?.event_log().ok());
         let client = &self.clients[call.client];
         let was_free = call.hindered == call.began
             && client.slow_until < since

@@ -9,7 +9,7 @@ use raft_core::{Bytes, GroupId, Index, NodeId, Span, Time};
 use super::call::{Call, Kind, Read, Value};
 use super::link::FarEnd;
 use super::site::RemoteSite;
-use crate::client::mishap::RemoteMishap;
+use crate::client::fault::RemoteFault;
 use crate::judge::Invariant;
 use crate::workload::Request;
 use crate::workload::erased::ErasedCommand;
@@ -22,7 +22,7 @@ const SUSPICION: Span = Span::from_millis(2_000);
 
 /// The past of a group of the present cluster.
 #[derive(Default)]
-pub(super) struct History {
+pub(super) struct CommitProgress {
     /// The last entry that a linearizable reply has shown.
     acknowledged: Index,
     /// The commit index from each time on.
@@ -37,7 +37,7 @@ impl RemoteSite {
             .calls
             .get_mut(&number)
             .expect("calls are never removed");
-        call.floor = self.histories.get_or_default(call.group).acknowledged;
+        call.floor = self.commit_progress.get_or_default(call.group).acknowledged;
         let request = match &call.kind {
             Kind::Command(command) => ErasedCommand::decode(command).ok().map(Request::Command),
             Kind::Query(Read::Linearizable | Read::WithPosition, query) => {
@@ -51,7 +51,7 @@ impl RemoteSite {
             self.run
                 .cluster
                 .in_group(call.group.unwrap_or(GroupId(0)), |cluster| {
-                    cluster.world.judge.called(call.op(), now, request)
+                    cluster.world.group.judge.called(call.op(), now, request)
                 });
         }
     }
@@ -61,15 +61,15 @@ impl RemoteSite {
         let now = self.now();
         for group in self.run.cluster.groups() {
             let key = self.key(group);
-            let commit = self.world(key).judge.commit_index();
-            let commits = &mut self.histories.get_or_default(key).commits;
+            let commit = self.group(key).judge.commit_index();
+            let commits = &mut self.commit_progress.get_or_default(key).commits;
             if commits.last().is_some_and(|(_, known)| *known == commit) {
                 continue;
             }
             commits.push((now, commit));
             let mut commands = None;
             self.run.cluster.in_group(group, |cluster| {
-                commands = cluster.world.judge.commands.replace(Vec::new())
+                commands = cluster.world.group.judge.commands.replace(Vec::new())
             });
             for (index, command) in commands.into_iter().flatten() {
                 if let Err((invariant, text)) = self.check_command(key, index, &command) {
@@ -101,15 +101,15 @@ impl RemoteSite {
             Err(RequestError::Unknown)
         };
         if let Ok(witnessed) = &answer {
-            let history = self.histories.get_or_default(call.group);
-            history.acknowledged = history.acknowledged.max(witnessed.at);
+            let progress = self.commit_progress.get_or_default(call.group);
+            progress.acknowledged = progress.acknowledged.max(witnessed.at);
         }
         self.run
             .cluster
             .in_group(call.group.unwrap_or(GroupId(0)), |cluster| {
-                cluster.world.judge.returned(call.op(), &answer);
+                cluster.world.group.judge.returned(call.op(), &answer);
                 if let Ok(Value::Reply(witnessed, Some(position))) = result {
-                    cluster.world.judge.positioned(
+                    cluster.world.group.judge.positioned(
                         self.clients[call.client].node,
                         witnessed.at,
                         position.index,
@@ -200,7 +200,7 @@ impl RemoteSite {
         let served = call.number;
         if let Call {
             number,
-            mishap: Some(RemoteMishap::Expiry),
+            fault: Some(RemoteFault::Expiry),
             outcome: None,
             ..
         } = *call
@@ -214,7 +214,7 @@ impl RemoteSite {
     /// and group before.
     fn check_home(&mut self, number: usize) -> Result<(), (Invariant, String)> {
         let call = &self.calls[&number];
-        let present = self.world(call.group).cluster_id();
+        let present = self.group(call.group).cluster;
         let client = &mut self.clients[call.client];
         let former = client.homes.insert(call.group, present);
         match former {
@@ -227,7 +227,7 @@ impl RemoteSite {
     }
 
     fn check_value(&self, call: &Call, value: &Value) -> Result<(), (Invariant, String)> {
-        let cluster = self.world(call.group).cluster_id();
+        let cluster = self.group(call.group).cluster;
         let lacks = |index| {
             format!(
                 "{call} ends at entry {index}, but entry {} was acknowledged before",
@@ -267,16 +267,16 @@ impl RemoteSite {
         filter: &Filter,
         batch: &Batch,
     ) -> bool {
-        let world = self.world(group);
+        let group = self.group(group);
         let found = batch
             .events
             .iter()
             .map(|event| (event.position, &event.key, &event.value));
-        let is_within = after.cluster == world.cluster_id()
+        let is_within = after.cluster == group.cluster
             && after <= batch.end
-            && batch.end.index <= world.judge.commit_index();
+            && batch.end.index <= group.judge.commit_index();
         is_within
-            && world.judge.events_after(after).is_none_or(|known| {
+            && group.judge.events_after(after).is_none_or(|known| {
                 known
                     .take_while(|(position, ..)| *position <= batch.end)
                     .filter(|(_, key, _)| filter.matches(key))

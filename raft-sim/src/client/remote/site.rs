@@ -9,22 +9,22 @@ use raft_core::{ClusterId, GroupId, Index, Span, Time};
 
 use super::call::{Call, QueryCodec, Value};
 use super::clients::ClientProcess;
+use super::faults::{FaultState, SESSIONS_MAX};
 use super::link::{FarEnd, Link};
-use super::mishaps::{Mishaps, SESSIONS_MAX};
 use super::ports::Server;
-use super::safety::History;
+use super::safety::CommitProgress;
 use crate::analysis::story;
-use crate::base::draw::Draw;
-use crate::base::hash::mix;
-use crate::client::mishap::NODES;
+use crate::client::fault::NODES;
 use crate::client::outage::Outages;
 use crate::client::site::AnySite;
 use crate::client::story::Story;
+use crate::draw::Draw;
+use crate::hash::mix;
 use crate::judge::{Invariant, Violation};
 use crate::simulation::{Keep, Run, Runner};
 use crate::workload::coverage::Coverage;
 use crate::workload::erased::ErasedMachine;
-use crate::world::World;
+use crate::world::Group;
 
 /// The random streams of the settings, and of the links.
 const SETTINGS: u64 = 1 << 50;
@@ -48,9 +48,9 @@ pub(super) struct RemoteSite {
     pub(super) open: BTreeSet<usize>,
     /// Calls that send their next request at a time.
     pub(super) paused: BTreeSet<(Time, usize)>,
-    pub(super) mishaps: Mishaps,
+    pub(super) faults: FaultState,
     pub(super) outages: Outages,
-    pub(super) histories: IdMap<Option<GroupId>, History>,
+    pub(super) commit_progress: IdMap<Option<GroupId>, CommitProgress>,
     /// Whether a task was woken since time began to pass.
     pub(super) has_woken: bool,
     /// The rounds of clients and ports so far.
@@ -90,9 +90,9 @@ impl RemoteSite {
             calls: BTreeMap::new(),
             open: BTreeSet::new(),
             paused: BTreeSet::new(),
-            mishaps: Mishaps::default(),
+            faults: FaultState::default(),
             outages,
-            histories: IdMap::new(),
+            commit_progress: IdMap::new(),
             has_woken: false,
             rounds: 0,
             progress_due: Time(0),
@@ -118,25 +118,23 @@ impl RemoteSite {
             .any(|known| self.key(known) == group)
     }
 
-    pub(super) fn world(&self, group: Option<GroupId>) -> &World<ErasedMachine> {
-        self.run
-            .cluster
-            .world_of(group)
-            .expect("clients name only groups that exist")
+    pub(super) fn group(&self, group: Option<GroupId>) -> &Group<ErasedMachine> {
+        self.run.cluster.group(group)
     }
 
     pub(super) fn is_created(&self) -> bool {
         self.run
             .cluster
-            .worlds()
-            .all(|world| world.judge.commit_index() > Index(0))
+            .world
+            .groups()
+            .all(|group| group.judge.commit_index() > Index(0))
     }
 
     /// Takes the next step of an upgrade, if it is due after so many new calls.
     pub(super) fn continue_upgrade(&mut self, calls: u64) {
         if let Some(node) = self.run.upgrade_beside_clients(calls) {
             self.hinder_all();
-            self.mishaps.impair(node, self.now());
+            self.faults.impair(node, self.now());
         }
     }
 
@@ -145,7 +143,12 @@ impl RemoteSite {
     }
 
     pub(super) fn report(&mut self, invariant: Invariant, text: String) {
-        self.run.cluster.world.judge.report(None, invariant, text);
+        self.run
+            .cluster
+            .world
+            .group
+            .judge
+            .report(None, invariant, text);
     }
 
     /// Runs until a time, or until a call has ended. Returns the time then.
@@ -176,8 +179,9 @@ impl RemoteSite {
         let traces = self
             .run
             .cluster
-            .worlds()
-            .filter_map(|world| world.trace.as_ref());
+            .world
+            .groups()
+            .filter_map(|group| group.trace.as_ref());
         set_of(traces.flat_map(|trace| story::lines(trace, |_| false)))
     }
 
@@ -217,7 +221,7 @@ impl RemoteSite {
             .iter()
             .map(|server| server.next_event(&self.run.cluster));
         let clients = self.clients.iter().filter_map(ClientProcess::next_deadline);
-        let calls = [self.paused.first(), self.mishaps.due.first()]
+        let calls = [self.paused.first(), self.faults.due.first()]
             .into_iter()
             .flatten()
             .map(|(at, _)| *at);
@@ -236,7 +240,7 @@ impl AnySite for RemoteSite {
         let mut violation = self.run.cluster.violation()?.clone();
         let cluster = &self.run.cluster;
         if cluster.world.is_hosted() && violation.invariant.concerns_machine() {
-            let group = cluster.broken.unwrap_or(cluster.world.group);
+            let group = cluster.broken.unwrap_or(cluster.world.group.id);
             violation.text = format!("group {group}: {}", violation.text);
         }
         for call in self.calls.values() {
@@ -253,7 +257,7 @@ impl AnySite for RemoteSite {
     }
 
     fn settle(&mut self) -> Time {
-        self.mishaps.quiet_at
+        self.faults.quiet_at
     }
 
     fn events(&self) -> u64 {
@@ -282,7 +286,7 @@ impl AnySite for RemoteSite {
         calls.retain(|call| !matches!(&call.outcome, Some((_, Ok(Value::Events(Ok(batch))))) if batch.events.is_empty()));
         let told = |call: &Call| {
             let is_named = named.is_some_and(|named| named.number == call.number);
-            call.story(&self.world(call.group).setup.hooks, is_named)
+            call.story(&self.group(call.group).hooks, is_named)
         };
         Story {
             calls: calls.into_iter().map(told).collect(),
@@ -311,7 +315,7 @@ fn launch(runner: &Runner, seed: u64, keep: Keep, now: Time) -> Run<ErasedMachin
     run.cluster.world.now = now;
     for group in run.cluster.groups() {
         run.cluster.in_group(group, |cluster| {
-            cluster.world.judge.commands = Some(Vec::new())
+            cluster.world.group.judge.commands = Some(Vec::new())
         });
     }
     run.watch(Run::launch);

@@ -11,21 +11,19 @@
 //! | creates all groups at once | a store that is inserted before it is durable, or whose key has only a part of the group id |
 //! | writes to all groups, and takes snapshots | a write that is reported early or never; a compaction or a snapshot that touches another group |
 //! | restarts hosts | a store that is missing or has changed; a missing `restore_hosts`; a seed that is used twice |
+//! | injects [disk errors](super#disk-errors) through [`Setup::disk_faults`] | a failed sync after which no replica gets `StorageFailed` |
 //! | leaves the groups idle | lost pulses; a missed deadline; a driver that keeps groups awake |
 //! | cuts a host off, and reads there | a read that is answered locally; a `ReadLog` that is ignored |
 //! | detaches a host, deletes its replica, and attaches it again | a deletion that is not atomic, or is reported early or never |
 //! | deletes a group, and creates another with its id | a new store that inherits entries |
 //!
 //! The driver has to carry out all outputs, including snapshot jobs, and to accept every new store. The test does not see
-//! whether a deletion frees all space, or whether a call blocks. Disks do not fail or fill up. Leases, resets, long logs and
+//! whether a deletion frees all space, or whether a call blocks. Leases, resets, long logs and
 //! unusual commands are left to the [test of a single replica](super), so run that on the same storage.
 
-mod cluster;
 mod host;
-mod ledger;
 mod plan;
 mod requests;
-mod stores;
 
 use std::ops::Range;
 
@@ -33,8 +31,9 @@ use raft_core::groups::{Groups, GroupsError, GroupsInput, GroupsOptions, Packet,
 use raft_core::replica::StateMachine;
 use raft_core::{Bytes, NodeId, Options, RequestId, Time};
 
-use self::cluster::Cluster;
-use super::{ContractViolation, attributed};
+use self::host::Host;
+use super::cluster::Cluster;
+use super::{ContractViolation, DiskFaults, attributed, check_seeds};
 
 /// A runtime under test: the driver of one host, and its storage.
 ///
@@ -47,7 +46,8 @@ pub trait Runtime {
     ///
     /// # Errors
     ///
-    /// A description of the reason why the host cannot start. It fails the test.
+    /// A description of the reason why the host cannot start. It fails the test, unless the test has injected an error
+    /// into this start. Then the next call is another `start`.
     fn start(&mut self, at: Time, setup: &Setup) -> Result<(), String>;
 
     /// Returns the replicas of the running host.
@@ -96,6 +96,8 @@ pub struct Setup {
     pub host_options: GroupsOptions,
     /// The options of each replica. Their small limits make a short run compact its logs.
     pub replica_options: Options,
+    /// The source of [disk errors](super#disk-errors). Pass it to the storage, or its disk never fails.
+    pub disk_faults: DiskFaults,
 }
 
 /// The packets and outcomes that a runtime sends in a step.
@@ -135,9 +137,7 @@ impl Out {
 ///
 /// If a runtime makes a mistake, with its description and the seed.
 pub fn check<R: Runtime>(seeds: Range<u64>, mut new: impl FnMut(NodeId) -> R) {
-    for seed in seeds {
-        run(seed, &mut new).unwrap_or_else(|mistake| panic!("{mistake}"));
-    }
+    check_seeds(seeds, |seed| run_caught(seed, &mut new));
 }
 
 /// Runs the hosts of one seed.
@@ -146,10 +146,14 @@ pub fn check<R: Runtime>(seeds: Range<u64>, mut new: impl FnMut(NodeId) -> R) {
 ///
 /// The first mistake of a runtime.
 pub fn run<R: Runtime>(seed: u64, new: impl FnMut(NodeId) -> R) -> Result<(), ContractViolation> {
-    attributed(
-        seed,
-        host::panicked,
-        |last_call| Cluster::new(seed, new, last_call),
-        Cluster::run,
-    )
+    run_caught(seed, new).map(drop)
+}
+
+/// Runs the hosts of one seed, and returns the number of disk errors.
+fn run_caught<R: Runtime>(
+    seed: u64,
+    mut new: impl FnMut(NodeId) -> R,
+) -> Result<u64, ContractViolation> {
+    let create = |node, disk| Host::new(node, new(node), disk, seed);
+    attributed(seed, create, Cluster::<Host<R>>::run)
 }

@@ -7,8 +7,9 @@ use raft_core::replica::RequestError;
 use raft_core::{ChangeRefusal, GroupId, NodeId, Rejection, RequestId, Time};
 
 use super::Runtime;
-use super::cluster::{Cluster, HOSTS};
-use crate::conformance::cluster::PATIENCE;
+use super::host::Host;
+use crate::conformance::cluster::{Cluster, NODES, PATIENCE};
+use crate::conformance::process::Subject;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Change {
@@ -28,7 +29,7 @@ pub(super) struct Request {
     again: Time,
     last_error: Option<GroupsError>,
     /// For each of the next attempts, the number of steps after which the power fails.
-    pub(super) fuses: Range<u64>,
+    pub(super) power_loss_steps: Range<u64>,
 }
 
 struct Attempt {
@@ -46,33 +47,32 @@ impl Request {
             attempt: None,
             again: Time(0),
             last_error: None,
-            fuses: 0..0,
+            power_loss_steps: 0..0,
         }
     }
 
     /// Describes the success of the request, and the duties of the driver for it.
     fn goal(&self) -> String {
-        let insert = "answer `CreateStore` with an empty store and `Groups::insert`, and ";
-        let (name, duty) = match self.change {
-            Change::Create => ("Create", insert),
-            Change::Attach(_) => ("Attach", insert),
-            Change::Detach(_) => ("Detach", ""),
-            Change::Delete => (
-                "Delete",
-                "answer `DeleteStore` with `StoreDeleted` and the same id, and ",
-            ),
+        let Self { group, change, .. } = self;
+        let duty = match change {
+            Change::Create | Change::Attach(_) => {
+                "answer `CreateStore` with an empty store and `Groups::insert`, and "
+            }
+            Change::Detach(_) => "",
+            Change::Delete => "answer `DeleteStore` with `StoreDeleted` and the same id, and ",
         };
-        let error = self.last_error.map_or_else(String::new, |error| {
-            format!(". The last error was: {error}")
-        });
-        format!(
-            "`{name}` of group {} to succeed at host {}: {duty}pass every `Done` to `Out::done`{error}",
-            self.group, HOSTS[self.place]
-        )
+        let host = NODES[self.place];
+        let goal = format!(
+            "`{change:?}` of group {group} to succeed at host {host}: {duty}pass every `Done` to `Out::done`"
+        );
+        match self.last_error {
+            Some(error) => format!("{goal}. The last error was: {error}"),
+            None => goal,
+        }
     }
 }
 
-impl<R: Runtime> Cluster<R> {
+impl<R: Runtime> Cluster<Host<R>> {
     /// Makes all requests at once, under faults, and repeats each until it succeeds.
     pub(super) fn complete(&mut self, requests: impl Into<Vec<Request>>) -> Result<(), String> {
         let mut open = requests.into();
@@ -80,7 +80,7 @@ impl<R: Runtime> Cluster<R> {
         self.allow_faults();
         while let Some(request) = open.first() {
             if self.now >= end && self.is_idle() {
-                return Err(self.stuck(&request.goal()));
+                return Err(self.diagnose(&request.goal())?);
             }
             self.happen()?;
             open.retain_mut(|request| !self.pursue(request));
@@ -90,9 +90,9 @@ impl<R: Runtime> Cluster<R> {
 
     /// Makes the next attempt if it is due. Returns whether the request has succeeded.
     fn pursue(&mut self, open: &mut Request) -> bool {
-        let host = &self.hosts[open.place];
+        let host = &mut self.servers[open.place];
         // A loss of power may complete a deletion without a report.
-        if open.change == Change::Delete && !host.stores.has(open.group) {
+        if open.change == Change::Delete && !host.stores.known.contains_key(&open.group) {
             return true;
         }
         let Some(attempt) = &open.attempt else {
@@ -101,7 +101,8 @@ impl<R: Runtime> Cluster<R> {
             }
             return false;
         };
-        match self.ledger.done.remove(&attempt.request) {
+        match host.subject.done.remove(&attempt.request) {
+            Some(Ok(())) if open.change == Change::Delete => host.stores.end_deletion(open.group),
             Some(Ok(())) => return true,
             Some(Err(error)) if has_succeeded_before(open.change, error) => return true,
             Some(Err(error)) => open.last_error = Some(error),
@@ -115,13 +116,17 @@ impl<R: Runtime> Cluster<R> {
 
     fn attempt(&mut self, open: &mut Request) -> Option<Attempt> {
         let Request { place, group, .. } = *open;
-        let id = self.hosts[place].groups()?.id(group);
+        let host = &mut self.servers[place];
+        let id = host
+            .runs()
+            .then(|| host.subject.runtime.groups())?
+            .id(group);
         let request = self.ledger.new_request();
         let input = match open.change {
             Change::Create => GroupsInput::Create {
                 request,
                 group,
-                hosts: HOSTS.to_vec(),
+                hosts: NODES.to_vec(),
             },
             Change::Attach(host) => GroupsInput::Attach {
                 request,
@@ -140,12 +145,15 @@ impl<R: Runtime> Cluster<R> {
                 force: true,
             },
         };
-        self.hosts[place].hear(self.now, input);
-        match open.fuses.next() {
-            Some(steps) => self.hosts[place].fuse = Some(steps),
-            None => self.light_fuse(place, 10),
+        if open.change == Change::Delete {
+            host.stores.begin_deletion(&host.subject.status(group)?);
         }
-        let starts = self.hosts[place].starts;
+        host.tell("handle", |host| host.runtime.handle(self.now, input));
+        match open.power_loss_steps.next() {
+            Some(steps) => self.servers[place].power_loss_in = Some(steps),
+            None => self.plan_power_loss(place, 10),
+        }
+        let starts = self.servers[place].starts;
         Some(Attempt { request, starts })
     }
 }

@@ -6,8 +6,8 @@
 use raft_core::replica::Replica;
 use raft_core::{Body, Envelope, NodeId, Span};
 
-use crate::base::disk::MemoryDisk;
-use crate::base::draw::Draw;
+use crate::disk::MemoryDisk;
+use crate::draw::Draw;
 use crate::events::order::AdminCommand;
 use crate::judge::Invariant;
 use crate::simulation::plan::PATTERNS;
@@ -33,7 +33,7 @@ enum Restart {
 impl<S: Machine + 'static> Run<S> {
     /// Reports a violation that no fault excuses.
     pub(super) fn insist(&mut self, invariant: Invariant, text: &str) {
-        self.cluster.world.judge.lenient = false;
+        self.judge_mut().lenient = false;
         self.report(invariant, text);
     }
 
@@ -114,17 +114,17 @@ impl<S: Machine + 'static> Run<S> {
         if lag {
             self.disconnect(spared);
         }
-        let is_written = self.commits_something(&[leader])
-            && self.wait(4, |run| run.cluster.world.judge.has_all(node));
+        let is_written =
+            self.commits_something(&[leader]) && self.wait(4, |run| run.judge().has_all(node));
         let is_written = is_written && self.cluster.leader() == Some(leader);
-        let written = self.cluster.world.judge.commit_index();
+        let written = self.judge().commit_index();
         self.cut(&[(node, leader)]);
         self.restart(node, is_written.then_some(&image));
         let knows = self.wait(1, |run| {
             let world = &run.cluster.world;
             world.status(node).and_then(|status| status.recovering) >= Some(written)
                 && (world.process(node))
-                    .is_some_and(|process| process.inputs == 0 && process.lane_is_done())
+                    .is_some_and(|process| process.inputs == 0 && process.log.is_done())
         });
         if knows && !spared.is_empty() {
             self.cluster.kill(leader);
@@ -277,9 +277,7 @@ impl<S: Machine + 'static> Run<S> {
         self.ask(follower, read);
         self.run_until(self.cluster.now() + heartbeat, |_| false);
         self.reconnect(&[follower]);
-        self.wait(2, |run| {
-            run.cluster.world.judge.requests.open().count() == 0
-        });
+        self.wait(2, |run| run.judge().requests.open().count() == 0);
         self.cluster.kill(leader);
         self.disconnect(&self.cluster.nodes());
         self.wait(2, |_| false);
@@ -310,7 +308,7 @@ impl<S: Machine + 'static> Run<S> {
             return;
         }
         self.note("the state of the leader is damaged");
-        self.cluster.world.judge.damaged = Some(wrong);
+        self.judge_mut().damaged = Some(wrong);
         if let Some(replica) = self.cluster.world.replica(wrong) {
             replica.unchecked_machine().is_damaged.set(true);
         }
@@ -361,6 +359,11 @@ impl<S: Machine + 'static> Run<S> {
     /// Restarts all nodes, and checks that a wrong one knows its verdict before it hears from any other.
     fn restart_all_beside(&mut self, wrong: NodeId) {
         let is_wrong = |run: &Self| run.cluster.world.replica(wrong).map(Replica::is_wrong);
+        // No verdict survives a kill during its write.
+        self.wait(8, |run| {
+            let process = run.cluster.world.process(wrong);
+            process.is_none_or(|process| process.log.is_done())
+        });
         // The snapshot of another node may have replaced its state.
         if is_wrong(self) != Some(true) {
             return;

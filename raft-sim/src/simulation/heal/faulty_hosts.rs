@@ -1,7 +1,7 @@
-//! A remote call while the cluster lives: one host is sick, a group comes or goes, and the operator
+//! A remote call while the cluster lives: one host is faulty, a group comes or goes, and the operator
 //! looks at the status of hosts. Its result is checked (G7).
 //!
-//! The sick host is drawn apart from the call, so it has any role: it is the client's first host,
+//! The faulty host is drawn apart from the call, so it has any role: it is the client's first host,
 //! the one that is drained or stopped, a target, or a bystander.
 //!
 //! Invariant: each group has three voters, so it keeps a healthy majority. Only the *changing*
@@ -15,9 +15,9 @@ use raft_core::{ChangeRefusal, GroupId, NodeId, Span, Time};
 
 use super::procedures::{TOLERANT, hosts_of, same_hosts};
 use super::remote_operator::{Job, RemoteOperator};
-use crate::base::draw::Draw;
+use crate::draw::Draw;
 use crate::judge::Invariant;
-use crate::simulation::plan::{MILLI, SICK_HOSTS};
+use crate::simulation::plan::{FAULTY_HOSTS, MILLI};
 use crate::simulation::run::Run;
 use crate::workload::machine::Machine;
 use crate::world::Ending;
@@ -27,7 +27,7 @@ const LIST: Procedure = Procedure::List(GroupId(0)..=GroupId(u64::MAX));
 const LOOKS_MAX: u64 = 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Sickness {
+enum GrayFailure {
     Healthy,
     /// It reaches no other host, but serves its clients.
     CutOff,
@@ -48,8 +48,8 @@ enum Change {
 /// The circumstances of the call.
 #[derive(Debug)]
 struct Scene {
-    sick: NodeId,
-    sickness: Sickness,
+    faulty: NodeId,
+    gray_failure: GrayFailure,
     change: Option<Change>,
     /// A host that takes no new replicas.
     closed: Option<NodeId>,
@@ -67,19 +67,19 @@ struct Course {
 
 impl Scene {
     fn is_healthy(&self, host: NodeId) -> bool {
-        host != self.sick || self.sickness == Sickness::Healthy
+        host != self.faulty || self.gray_failure == GrayFailure::Healthy
     }
 
     /// Returns whether a host answers the other hosts.
     fn answers(&self, host: NodeId) -> bool {
-        self.is_healthy(host) || self.sickness == Sickness::StalledDisk
+        self.is_healthy(host) || self.gray_failure == GrayFailure::StalledDisk
     }
 }
 
 impl<S: Machine + 'static> Run<S> {
-    /// Makes one remote call beside a sick host, checks its result, and restores the cluster.
-    pub(super) fn operate_beside_sick_host(&mut self) {
-        let draw = &mut Draw::new(self.plan.seed, SICK_HOSTS);
+    /// Makes one remote call beside a faulty host, checks its result, and restores the cluster.
+    pub(super) fn operate_beside_faulty_host(&mut self) {
+        let draw = &mut Draw::new(self.plan.seed, FAULTY_HOSTS);
         if self.plan.nodes < TOLERANT || self.is_over() {
             return;
         }
@@ -120,7 +120,7 @@ impl<S: Machine + 'static> Run<S> {
     }
 
     fn draw_scene(&self, draw: &mut Draw, placed: &BTreeMap<GroupId, GroupHosts>) -> Scene {
-        use Sickness::{CutOff, Healthy, Silent, StalledDisk};
+        use GrayFailure::{CutOff, Healthy, Silent, StalledDisk};
         // The sessions of clients would go on in the successor of group 0.
         let changing = self
             .cluster
@@ -133,8 +133,8 @@ impl<S: Machine + 'static> Run<S> {
         let has_closed = change.is_none() && draw.percent(30);
         let steady = placed.iter().filter(|(group, _)| Some(**group) != changing);
         Scene {
-            sick: self.plan.draw_host(draw),
-            sickness: draw.pick(&[Healthy, CutOff, Silent, StalledDisk, StalledDisk]),
+            faulty: self.plan.draw_host(draw),
+            gray_failure: draw.pick(&[Healthy, CutOff, Silent, StalledDisk, StalledDisk]),
             change,
             closed: has_closed.then(|| self.plan.draw_host(draw)),
             steady: steady
@@ -158,8 +158,8 @@ impl<S: Machine + 'static> Run<S> {
                     .keys()
                     .map(|group| (*group, self.draw_three_voters(draw))),
             )),
-            4 if host != scene.sick => Procedure::Replace {
-                old: scene.sick,
+            4 if host != scene.faulty => Procedure::Replace {
+                old: scene.faulty,
                 new: host,
                 wanted: BTreeMap::new(),
             },
@@ -170,18 +170,18 @@ impl<S: Machine + 'static> Run<S> {
         }
     }
 
-    /// Creates the operator, removes a group that is to be created, and makes the host sick.
+    /// Creates the operator, removes a group that is to be created, and makes the host faulty.
     fn set_up(&mut self, draw: &mut Draw, scene: &Scene) -> RemoteOperator {
         let mut given = self.cluster.nodes();
         let first = if draw.percent(50) {
-            scene.sick
+            scene.faulty
         } else {
             self.plan.draw_host(draw)
         };
         given.retain(|host| *host != first);
         given.insert(0, first);
         // The other ports are learned from the first, unless that is silent.
-        if scene.sickness != Sickness::Silent && draw.percent(50) {
+        if scene.gray_failure != GrayFailure::Silent && draw.percent(50) {
             given.truncate(1);
         }
         let mut operator = RemoteOperator::new(&mut self.cluster, &given, draw.number());
@@ -202,12 +202,15 @@ impl<S: Machine + 'static> Run<S> {
         }
 
         self.close(scene.closed, true);
-        if matches!(scene.sickness, Sickness::CutOff | Sickness::Silent) {
+        if matches!(
+            scene.gray_failure,
+            GrayFailure::CutOff | GrayFailure::Silent
+        ) {
             self.cluster
-                .partition(&[scene.sick], &self.hosts_but(Some(scene.sick)));
+                .partition(&[scene.faulty], &self.hosts_but(Some(scene.faulty)));
             self.wait(draw.pick(&[0, 3]), |_| false);
         }
-        operator.silent = (scene.sickness == Sickness::Silent).then_some(scene.sick);
+        operator.silent = (scene.gray_failure == GrayFailure::Silent).then_some(scene.faulty);
         operator
     }
 
@@ -240,10 +243,10 @@ impl<S: Machine + 'static> Run<S> {
         while operator.call(call).result().is_none() && self.cluster.now() < end && !self.is_over()
         {
             let now = self.cluster.now();
-            if scene.sickness == Sickness::StalledDisk {
+            if scene.gray_failure == GrayFailure::StalledDisk {
                 // A stall cannot be cut short, so it is prolonged in steps.
                 self.cluster
-                    .stall_disk(scene.sick, now + self.plan.options.election_timeout);
+                    .stall_disk(scene.faulty, now + self.plan.options.election_timeout);
             }
             if let Some((_, change)) = change.take_if(|(at, _)| *at <= now) {
                 self.change_group(draw, scene, change);
@@ -255,7 +258,7 @@ impl<S: Machine + 'static> Run<S> {
             let until = change.map(|(at, _)| at);
             self.step_operator(operator, until, |run| {
                 if let Procedure::Drain { from, .. } = procedure {
-                    was_empty |= !run.cluster.worlds().any(|world| world.has_store(*from));
+                    was_empty |= !run.cluster.world.has_any_store(*from);
                 }
             });
         }
@@ -295,7 +298,7 @@ impl<S: Machine + 'static> Run<S> {
         match change {
             Change::Creation(group) => self.in_group(group, Self::recreate),
             Change::Removal(group) => {
-                let caller = draw.pick(&self.hosts_but(Some(scene.sick)));
+                let caller = draw.pick(&self.hosts_but(Some(scene.faulty)));
                 self.begin_procedure(caller, &Procedure::Remove(set_of([group])));
             }
         }
@@ -304,13 +307,13 @@ impl<S: Machine + 'static> Run<S> {
     /// Waits until the changing group exists again.
     fn await_changing_group(&mut self, scene: &Scene) {
         if let Some(Change::Creation(group) | Change::Removal(group)) = scene.change {
-            // A creation that was asked of the sick host ends first.
+            // A creation that was asked of the faulty host ends first.
             self.run_until(self.cluster.now() + self.call_timeout(), |_| false);
             self.in_group(group, Self::await_convergence);
         }
     }
 
-    /// Checks that the sick host has not captured the call, and that a success is true.
+    /// Checks that the faulty host has not captured the call, and that a success is true.
     fn check_remote_call(&mut self, scene: &Scene, procedure: &Procedure, course: &Course) {
         let text = |fault: &str| {
             format!(
@@ -319,7 +322,7 @@ impl<S: Machine + 'static> Run<S> {
             )
         };
         // Only a host that has failed gives a reason to begin again.
-        let beginnings_max = if scene.answers(scene.sick) { 1 } else { 3 };
+        let beginnings_max = if scene.answers(scene.faulty) { 1 } else { 3 };
         self.require_true(
             course.beginnings <= beginnings_max,
             &text("a call was begun too often"),
@@ -354,9 +357,8 @@ impl<S: Machine + 'static> Run<S> {
         );
 
         for (group, before) in &scene.steady {
-            let world = self.cluster.world_of(Some(*group));
             let has_got_store = |host| {
-                !before.voters.contains(&host) && world.is_some_and(|world| world.has_store(host))
+                !before.voters.contains(&host) && self.cluster.has_store_in(Some(*group), host)
             };
             self.require_true(
                 !scene.closed.is_some_and(has_got_store),
@@ -410,7 +412,7 @@ impl<S: Machine + 'static> Run<S> {
 
     /// Checks that a host which is cut off says so, and does not advise to force a group that serves.
     fn check_advice(&mut self, scene: &Scene) {
-        if scene.sickness != Sickness::CutOff {
+        if scene.gray_failure != GrayFailure::CutOff {
             return;
         }
         // Its replicas no longer know their leaders by then.
@@ -419,17 +421,17 @@ impl<S: Machine + 'static> Run<S> {
             .steady
             .iter()
             .map(|(group, hosts)| (*group, hosts.clone()));
-        let report = self.call(scene.sick, &Procedure::SetHosts(map_of(unchanged)));
+        let report = self.call(scene.faulty, &Procedure::SetHosts(map_of(unchanged)));
         let advises_solo = report
             .unfinished
             .iter()
             .any(|(_, error)| *error == ProcedureError::NoMajority);
-        let text = format!("host {} is cut off, and reports: {report}", scene.sick);
-        self.require_true(report.cut_off == Some(scene.sick) && !advises_solo, &text);
+        let text = format!("host {} is cut off, and reports: {report}", scene.faulty);
+        self.require_true(report.cut_off == Some(scene.faulty) && !advises_solo, &text);
     }
 }
 
-/// Returns whether each steady group that a call has not finished has a true cause: the sick host,
+/// Returns whether each steady group that a call has not finished has a true cause: the faulty host,
 /// the closed one, or the lack of a free host.
 fn has_causes(scene: &Scene, procedure: &Procedure, report: &Report) -> bool {
     use ProcedureError::{Change, Closed, NoAnswer, NoSuccessor, Slow, Unfit};
@@ -454,7 +456,7 @@ fn has_causes(scene: &Scene, procedure: &Procedure, report: &Report) -> bool {
     })
 }
 
-/// Returns false if a drain has given up a healthy group because of a sick or closed host, although
+/// Returns false if a drain has given up a healthy group because of a faulty or closed host, although
 /// another one was free.
 fn has_passed_over(scene: &Scene, procedure: &Procedure, report: &Report) -> bool {
     use ProcedureError::{Change, Closed, NoAnswer, Slow};

@@ -7,7 +7,7 @@ use raft_core::collections::sort;
 use raft_core::{ClusterId, DiskHealth, GroupId, Index, NodeId, RoleKind, Span};
 
 use super::{COMMAND_OVERHEAD_BYTES, REQUESTS_SEARCHED};
-use crate::base::draw::Draw;
+use crate::draw::Draw;
 use crate::events::order::AdminCommand;
 use crate::judge::Invariant;
 use crate::simulation::plan::FULL_DISKS;
@@ -87,7 +87,7 @@ impl<S: Machine + 'static> Run<S> {
 
     /// Whether all voters of the selected group run and have caught up.
     fn is_whole(&mut self) -> bool {
-        let is_sound = !self.cluster.world.judge.lenient && self.harmed.is_empty();
+        let is_sound = !self.judge().lenient && self.damaged().harmed.is_empty();
         is_sound
             && self.patiently(Self::has_converged)
             && (self.electorate()).is_some_and(|all| all.others.len() + 1 == all.voters)
@@ -301,10 +301,10 @@ impl<S: Machine + 'static> Run<S> {
         if self.find_request(is_query).is_none() {
             return;
         }
-        let before = self.cluster.world.judge.requests.read;
-        let is_answered = |run: &mut Self| run.cluster.world.judge.requests.read > before;
+        let before = self.judge().requests.read;
+        let is_answered = |run: &mut Self| run.judge().requests.read > before;
         let mut timeouts = 0;
-        let committed = self.cluster.world.judge.commit_index();
+        let committed = self.judge().commit_index();
         while timeouts < QUERY_TIMEOUTS {
             if self.has_split_logs() {
                 return;
@@ -341,7 +341,8 @@ impl<S: Machine + 'static> Run<S> {
             return false;
         };
         let voters = latest.configuration.voters.iter();
-        let mut ends = Vec::from_iter(voters.map(|voter| world.judge.durable_index(voter.node)));
+        let mut ends =
+            Vec::from_iter(voters.map(|voter| world.group.judge.durable_index(voter.node)));
         sort(&mut ends);
         let half = ends.len() / 2;
         half > 0 && ends.len() == 2 * half && ends[half - 1] < ends[half]

@@ -6,7 +6,7 @@ use raft_core::collections::IdMap;
 use raft_core::{Body, GroupId, Index, Member, NodeId, RoleKind, Span};
 
 use super::Electorate;
-use crate::base::draw::Draw;
+use crate::draw::Draw;
 use crate::events::order::AdminCommand;
 use crate::judge::Invariant;
 use crate::simulation::plan::fault::{Fault, FaultKind};
@@ -90,7 +90,7 @@ impl<S: Machine + 'static> Run<S> {
     /// Checks that the selected group converges. One that has lost too many stores is created again first.
     fn recover_group(&mut self) {
         for node in self.cluster.nodes() {
-            if self.harmed.contains(&node) {
+            if self.is_harmed(node) {
                 self.delete(node, Deletion::Forced);
                 // A leader that needed this store steps down.
                 self.wait(2, |_| false);
@@ -112,17 +112,28 @@ impl<S: Machine + 'static> Run<S> {
         if has_settled && may_be_lost {
             // The leader may not have noticed yet that it has lost its majority.
             self.wait(2, |_| false);
+            // After late votes, a new leader waits longer for its majority.
+            let has_noticed = self.patiently(|run| !run.is_led_without_quorum());
+            let text = "a leader whose voters are lost does not step down";
+            self.require(has_noticed, Invariant::IdleGroupsWake, text);
             has_settled = self.await_convergence();
         }
         if !has_settled && may_be_lost && !self.is_over() {
             self.hit("lost-group");
             self.recreate();
-            self.patiently(|run| run.cluster.world.judge.commit_index() == Index(0));
+            self.patiently(|run| run.judge().commit_index() == Index(0));
             has_settled = self.await_convergence();
         }
         let text = "a healed group without requests has no leader, or its logs do not converge";
         self.require(has_settled, Invariant::IdleGroupsWake, text);
         self.answer_everything();
+    }
+
+    /// Whether the selected group has a leader whose remaining stores are no quorum.
+    fn is_led_without_quorum(&self) -> bool {
+        let nodes = self.cluster.nodes();
+        self.leader_status()
+            .is_some_and(|leader| !self.is_quorum(&nodes, leader.configuration))
     }
 
     /// Whether the selected group is excused from recovery: it has lost stores that it never agreed
@@ -138,13 +149,20 @@ impl<S: Machine + 'static> Run<S> {
         let mut able = self.cluster.nodes();
         able.retain(|node| has_entries(node) && !self.is_stranger(*node));
 
-        let mut lost = world.deleted.difference(&world.released);
+        let mut lost = world.group.deleted.difference(&world.group.released);
         if able.is_empty() {
             return lost.next().is_some();
         }
         // The deleted stores include blank ones, and those of the group's predecessors.
         let is_named = |store: &Member| self.believed().any(|(_, known)| known.is_voter(*store));
-        lost.any(is_named) && !self.can_go_on_with(&able)
+        // If a blank store is deleted during a creation, the next attempt names its successor. That
+        // is another cluster, which the first attempt may leave without a quorum.
+        let is_named_by_rival = |store: &Member| {
+            let strangers = world.nodes().filter(|node| self.is_stranger(*node));
+            let mut rivals = strangers.filter_map(|node| world.status(node));
+            rivals.any(|rival| rival.configuration.is_voter(*store))
+        };
+        lost.any(|store| is_named(store) || is_named_by_rival(store)) && !self.can_go_on_with(&able)
     }
 
     /// Removes the members of the selected group that have no store, and deletes the stores that are no members.
@@ -183,7 +201,7 @@ impl<S: Machine + 'static> Run<S> {
     fn remove_for_good(&mut self, member: Member) {
         for _ in 0..REMOVAL_ATTEMPTS {
             self.carry_out(AdminCommand::Remove { node: member.node });
-            self.patiently(|run| run.cluster.world.orders.is_empty() && run.has_converged());
+            self.patiently(|run| run.cluster.world.group.orders.is_empty() && run.has_converged());
             let status = self.leader_status();
             if self.is_over() || status.is_none_or(|status| !status.configuration.contains(member))
             {
@@ -319,7 +337,7 @@ impl<S: Machine + 'static> Run<S> {
         let world = &self.cluster.world;
         let statuses = hosts.iter().filter_map(|host| world.status(*host));
         let now = Activity {
-            commit_index: world.judge.commit_index(),
+            commit_index: world.group.judge.commit_index(),
             last_index: statuses.map(|status| status.last.index).max(),
             sent: hosts.iter().map(|host| world.server(*host).sent).sum(),
         };
@@ -347,7 +365,8 @@ impl<S: Machine + 'static> Run<S> {
             let request = self
                 .cluster
                 .order(electorate.leader, AdminCommand::Transfer { to: None });
-            let is_done = self.patiently(|run| run.cluster.world.carried_out == Some(request));
+            let is_done =
+                self.patiently(|run| run.cluster.world.group.carried_out == Some(request));
             let text = "an idle leader does not transfer its leadership";
             self.require(is_done, Invariant::IdleGroupsWake, text);
             self.await_convergence();
@@ -364,7 +383,7 @@ impl<S: Machine + 'static> Run<S> {
             self.cluster
                 .order(leader, AdminCommand::Transfer { to: None });
         }
-        self.patiently(|run| run.cluster.world.orders.is_empty() && run.is_led_without(None));
+        self.patiently(|run| run.cluster.world.group.orders.is_empty() && run.is_led_without(None));
         self.wait(1, |_| false);
         self.cluster.end_holding();
         self.wait(1, |_| false);
@@ -425,7 +444,7 @@ impl<S: Machine + 'static> Run<S> {
     /// Checks that another group commits and takes a snapshot on a host whose replica of the selected group hangs. It is the
     /// first group whose replica there knows a leader.
     fn check_neighbor(&mut self, host: NodeId) {
-        let stuck = self.cluster.world.group;
+        let stuck = self.cluster.world.group.id;
         let knows_leader = |run: &mut Self| {
             let status = run.cluster.world.status(host);
             status.is_some_and(|status| status.leader.is_some())

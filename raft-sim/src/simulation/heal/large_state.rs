@@ -10,7 +10,7 @@ use raft_core::replica::{Admin, HealthIssue};
 use raft_core::{NodeId, RequestId, Span};
 
 use super::Electorate;
-use crate::base::draw::Draw;
+use crate::draw::Draw;
 use crate::events::order::AdminCommand;
 use crate::judge::Invariant;
 use crate::simulation::plan::LARGE_STATE;
@@ -77,7 +77,7 @@ impl<S: Machine + 'static> Run<S> {
             voters,
             others,
         } = self.electorate()?;
-        let is_quiet = !self.is_over() && self.cluster.world.orders.is_empty();
+        let is_quiet = !self.is_over() && self.cluster.world.group.orders.is_empty();
         (is_quiet && others.len() + 1 == voters).then_some((leader, others))
     }
 
@@ -133,7 +133,7 @@ impl<S: Machine + 'static> Run<S> {
 
     /// Returns whether `CheckStop` finds that the selected group can spare a host.
     fn may_host_stop(&mut self, host: NodeId) -> bool {
-        let group = self.cluster.world.group;
+        let group = self.cluster.world.group.id;
         let order = self
             .cluster
             .run_procedure(host, &Procedure::CheckStop(host));
@@ -203,7 +203,7 @@ impl<S: Machine + 'static> Run<S> {
         self.hit("large-move");
         self.take_snapshots(&[leader]);
         self.make_state_large(draw.pick(&[0, 100]));
-        let wanted = map_of([(self.cluster.world.group, GroupHosts::of_voters([host]))]);
+        let wanted = map_of([(self.cluster.world.group.id, GroupHosts::of_voters([host]))]);
         let procedure = Procedure::SetHosts(wanted);
         let order = self.cluster.run_procedure(leader, &procedure);
         let what = format!("the move to host {host}");
@@ -237,7 +237,7 @@ impl<S: Machine + 'static> Run<S> {
     /// Checks that the cluster serves until a command of an operator has ended, and afterwards.
     fn serve_during(&mut self, request: RequestId, order: AdminCommand) {
         let what = format!("the command `{order}`");
-        let has_ended = |run: &mut Self| !run.cluster.world.orders.contains_key(&request);
+        let has_ended = |run: &mut Self| !run.cluster.world.group.orders.contains_key(&request);
         self.serve_until(&what, has_ended);
         self.require_service(&what);
     }

@@ -5,7 +5,7 @@ use raft_core::groups::Procedure;
 use raft_core::{GroupId, NodeId};
 
 use super::procedures::{Committed, hosts_of};
-use crate::base::draw::Draw;
+use crate::draw::Draw;
 use crate::simulation::run::Run;
 use crate::workload::machine::Machine;
 

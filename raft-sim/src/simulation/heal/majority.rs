@@ -32,7 +32,7 @@ impl<S: Machine + 'static> Run<S> {
     /// Returns the nodes that belong to this cluster, or may join it.
     fn takers(&self) -> Vec<NodeId> {
         let mut nodes = self.cluster.nodes();
-        nodes.retain(|node| !self.is_stranger(*node) && !self.lost.contains(node));
+        nodes.retain(|node| !self.is_stranger(*node) && !self.is_lost(*node));
         nodes
     }
 
@@ -44,14 +44,14 @@ impl<S: Machine + 'static> Run<S> {
         !self.takers().iter().any(leaves)
             && self.believed().all(|(_, configuration)| {
                 let mut voters = configuration.voters.iter().chain(&configuration.outgoing);
-                !voters.any(|voter| world.left.contains(voter))
+                !voters.any(|voter| world.group.left.contains(voter))
             })
     }
 
     /// Whether no change of membership is pending.
     pub(in crate::simulation) fn is_settled(&self) -> bool {
         let mut believed = self.believed();
-        self.cluster.world.orders.is_empty()
+        self.cluster.world.group.orders.is_empty()
             && self.is_complete()
             && !believed.any(|(_, configuration)| configuration.is_joint())
     }
@@ -59,7 +59,7 @@ impl<S: Machine + 'static> Run<S> {
     /// Returns the configurations that the nodes of this cluster use, with their indexes.
     pub(super) fn believed(&self) -> impl Iterator<Item = (Index, &Configuration)> {
         let nodes = self.takers().into_iter();
-        let judge = &self.cluster.world.judge;
+        let judge = &self.cluster.world.group.judge;
         nodes.filter_map(|node| judge.configuration_of(node))
     }
 
@@ -67,7 +67,7 @@ impl<S: Machine + 'static> Run<S> {
     pub(super) fn can_go_on_with(&self, nodes: &[NodeId]) -> bool {
         // A quorum of the committed configuration has a node that knows it. Then it does not matter
         // that others, such as removed nodes, still use an earlier one.
-        let committed = self.cluster.world.judge.committed_configurations();
+        let committed = self.judge().committed_configurations();
         let in_effect_from = match committed.last_key_value() {
             Some((index, latest)) if self.is_quorum(nodes, latest) => *index,
             Some(_) | None => Index(0),
@@ -79,7 +79,7 @@ impl<S: Machine + 'static> Run<S> {
 
     /// A voter counts even if it knows of its removal: it still votes, and campaigns until the
     /// removal is committed (S30).
-    fn is_quorum(&self, nodes: &[NodeId], configuration: &Configuration) -> bool {
+    pub(super) fn is_quorum(&self, nodes: &[NodeId], configuration: &Configuration) -> bool {
         let is_able = |voter: &&Member| nodes.contains(&voter.node) && self.takes_part(**voter);
         let agrees = |half: &Members| {
             half.is_empty() || 2 * half.iter().filter(is_able).count() > half.len()

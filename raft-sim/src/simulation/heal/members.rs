@@ -6,7 +6,7 @@ use raft_core::replica::Admin;
 use raft_core::{ClusterId, Member, NodeId, Span};
 
 use super::Electorate;
-use crate::base::draw::Draw;
+use crate::draw::Draw;
 use crate::events::order::AdminCommand;
 use crate::judge::Invariant;
 use crate::simulation::run::Run;
@@ -65,7 +65,7 @@ impl<S: Machine + 'static> Run<S> {
         let Some(Electorate { others, .. }) = self.electorate() else {
             return;
         };
-        let is_free = self.cluster.is_running(node) && self.cluster.world.orders.is_empty();
+        let is_free = self.cluster.is_running(node) && self.cluster.world.group.orders.is_empty();
         let Some(&asked) = others.first().filter(|_| is_free && !self.is_over()) else {
             return;
         };
@@ -86,18 +86,20 @@ impl<S: Machine + 'static> Run<S> {
         let tries_demotion = draw.percent(30);
         let demoted = tries_demotion && self.demote_once_it_votes(node);
         let end = self.cluster.now() + self.patience() + self.patience();
-        self.run_until(end, |run| !run.cluster.world.orders.contains_key(&request));
-        let is_done = self.cluster.world.carried_out == Some(request);
+        self.run_until(end, |run| {
+            !run.cluster.world.group.orders.contains_key(&request)
+        });
+        let is_done = self.cluster.world.group.carried_out == Some(request);
         self.wait(8, Self::has_converged);
         // A node with small windows can be too slow for the few rounds that some plans allow. The
         // operator is told so, and a repetition continues with the learner.
-        let is_given_up = self.cluster.world.given_up == Some(request);
+        let is_given_up = self.cluster.world.group.given_up == Some(request);
         if self.is_over() {
             return;
         }
         // A demotion whose outcome is not known may have followed a successful attachment.
         let may_be_demoted = demoted || (tries_demotion && is_done);
-        if self.cluster.world.orders.contains_key(&request) {
+        if self.cluster.world.group.orders.contains_key(&request) {
             self.report(Invariant::OutcomesInTime, "an attachment has no outcome");
         } else if demoted && self.is_as_ordered(AdminCommand::Attach { node }) {
             let text = "an attachment reverts a later demotion";
@@ -131,7 +133,9 @@ impl<S: Machine + 'static> Run<S> {
             return false;
         };
         let request = self.cluster.order(leader, AdminCommand::Demote { node });
-        self.wait(8, |run| run.cluster.world.carried_out == Some(request))
+        self.wait(8, |run| {
+            run.cluster.world.group.carried_out == Some(request)
+        })
     }
 
     /// Replaces voters whose stores were emptied with new members on the same nodes.
@@ -143,7 +147,7 @@ impl<S: Machine + 'static> Run<S> {
         dead.retain(|voter| !self.takes_part(*voter));
         for Member { node, .. } in dead {
             // A node that left to run alone too late stays a cluster of its own.
-            let elsewhere = self.lost.contains(&node) || self.is_stranger(node);
+            let elsewhere = self.is_lost(node) || self.is_stranger(node);
             if !elsewhere && !self.is_over() {
                 self.carry_out(AdminCommand::Replace {
                     old: node,
@@ -172,7 +176,7 @@ impl<S: Machine + 'static> Run<S> {
                 return false;
             };
             let member = status.identity.member;
-            let alerted = world.removed.contains(node);
+            let alerted = world.group.removed.contains(node);
             let believes = status.configuration.contains(member);
             believes && !leader.configuration.contains(member) && !alerted
         })
@@ -188,12 +192,15 @@ impl<S: Machine + 'static> Run<S> {
         let mut next = self.cluster.now();
         let carried_out = self.patiently(|run| {
             let world = &run.cluster.world;
-            let done = world.carried_out.is_some_and(|done| given.contains(&done));
+            let done = world
+                .group
+                .carried_out
+                .is_some_and(|done| given.contains(&done));
             // The reply may have been lost, so check the result.
             if done || (!given.is_empty() && run.is_as_ordered(order)) {
                 return run.has_converged();
             }
-            if world.orders.is_empty() && run.cluster.now() >= next {
+            if world.group.orders.is_empty() && run.cluster.now() >= next {
                 next = run.cluster.now() + pause;
                 let leader = run.cluster.leader().unwrap_or(NodeId(1));
                 given.push(run.cluster.order(leader, order));

@@ -3,6 +3,7 @@
 //! Invariant: the limits depend on the options and on the length of the longest log, never on measured time.
 
 mod faults;
+mod faulty_hosts;
 mod full_disks;
 mod groups;
 mod large_state;
@@ -11,7 +12,6 @@ mod majority;
 mod members;
 mod procedures;
 mod remote_operator;
-mod sick_hosts;
 mod times;
 
 use raft_core::replica::Command as _;
@@ -145,7 +145,7 @@ impl<S: Machine + 'static> Run<S> {
     }
 
     pub(super) fn is_stranger(&self, node: NodeId) -> bool {
-        self.cluster.world.judge.is_stranger(node)
+        self.judge().is_stranger(node)
     }
 
     pub(super) fn cut(&mut self, links: &[(NodeId, NodeId)]) {
@@ -204,9 +204,7 @@ impl<S: Machine + 'static> Run<S> {
     /// Whether a member's store is neither lost nor replaced.
     pub(super) fn takes_part(&self, member: Member) -> bool {
         let server = self.cluster.world.server(member.node);
-        server.member == member
-            && !self.lost.contains(&member.node)
-            && !self.is_stranger(member.node)
+        server.member == member && !self.is_lost(member.node) && !self.is_stranger(member.node)
     }
 
     /// Whether a new proposal to these nodes commits. It is repeated while it is refused. A workload without a
@@ -216,7 +214,7 @@ impl<S: Machine + 'static> Run<S> {
             return true;
         }
         let end = self.cluster.now() + self.patience();
-        let written = self.cluster.world.judge.requests.written;
+        let written = self.judge().requests.written;
         let mut next = self.cluster.now();
         let pause = Span(self.longest_timeout().0 / 4);
         let mut turn = 0;
@@ -228,7 +226,7 @@ impl<S: Machine + 'static> Run<S> {
                 let op = run.next_command();
                 run.ask(node, op);
             }
-            run.cluster.world.judge.requests.written > written
+            run.judge().requests.written > written
         })
     }
 
@@ -238,7 +236,7 @@ impl<S: Machine + 'static> Run<S> {
         let Request::Command(command) = request else {
             return false;
         };
-        command.encode().len() as u64 <= limit && self.cluster.world.judge.machines.accepts(command)
+        command.encode().len() as u64 <= limit && self.judge().machines.accepts(command)
     }
 
     pub(super) fn find_request(&self, fits: impl Fn(&Self, &RequestOf<S>) -> bool) -> Option<u64> {
@@ -284,13 +282,13 @@ impl<S: Machine + 'static> Run<S> {
 
     /// Returns the bytes by which three snapshots may exceed `SNAPSHOT_BYTES`.
     fn large_snapshot_bytes(&self) -> u64 {
-        let sessions = self.cluster.world.judge.most_sessions();
+        let sessions = self.judge().most_sessions();
         self.large_image_bytes() + 3 * sessions.saturating_sub(FEW_SESSIONS) * SESSION_BYTES
     }
 
     /// Returns the part of that excess that is due to the images of the state machine.
     fn large_image_bytes(&self) -> u64 {
-        let image = self.cluster.world.judge.machines.image_bytes_max;
+        let image = self.judge().machines.image_bytes_max;
         3 * image.saturating_sub(SMALL_IMAGE_BYTES)
     }
 
@@ -357,7 +355,7 @@ impl<S: Machine + 'static> Run<S> {
         }
         self.note("everything heals");
         let mut whole = self.cluster.nodes();
-        whole.retain(|node| !self.lost.contains(node));
+        whole.retain(|node| !self.is_lost(*node));
         self.agenda.clear();
         self.cluster.links.mend_all();
         self.agree_early();
@@ -425,7 +423,7 @@ impl<S: Machine + 'static> Run<S> {
     }
 
     fn met_two_histories(&self) -> bool {
-        !self.lost.is_empty() || self.cluster.world.judge.excused.is_some()
+        !self.damaged().lost.is_empty() || self.judge().excused.is_some()
     }
 
     /// Whether all available members have the same log, completely committed and applied.
@@ -445,7 +443,7 @@ impl<S: Machine + 'static> Run<S> {
                     && status.term == leader.term
                     && status.commit_index == last.index
                     && status.last_applied == last.index
-                    && world.judge.has_all(member.node)
+                    && world.group.judge.has_all(member.node)
             })
         };
         // Lost stores are ignored. Their logs may end anywhere.
@@ -460,16 +458,15 @@ impl<S: Machine + 'static> Run<S> {
         let patience = self.plan.options.request_timeout;
         // A slow call of a state machine may have begun before.
         let end = self.cluster.now() + patience + self.longest_timeout() + self.plan.slow_calls();
-        let answered = self.run_until(end, |run| {
-            run.cluster.world.judge.requests.open().next().is_none()
-        });
+        let answered = self.run_until(end, |run| run.judge().requests.open().next().is_none());
         let rounds = u64::from(self.plan.options.catch_up_rounds);
         // An attachment at a host may first wait for the other host, and then for a leader.
         let patience = rounds * self.plan.options.catch_up_timeout.0 + 2 * self.call_timeout().0;
         let ended = self.run_until(end + Span(patience), |run| {
-            run.cluster.world.orders.is_empty()
+            run.cluster.world.group.orders.is_empty()
         });
-        if !ended && let Some((node, order, _)) = self.cluster.world.orders.values().next().copied()
+        if !ended
+            && let Some((node, order, _)) = self.cluster.world.group.orders.values().next().copied()
         {
             let text = format!("a command to node {node} has no outcome: {order}");
             self.report(Invariant::OutcomesInTime, &text);
@@ -492,7 +489,7 @@ impl<S: Machine + 'static> Run<S> {
             run.cluster.is_running(node) && !run.is_stranger(node) && awake + patience < now
         });
         // Additions of members are excluded, because their duration depends on the size of the state.
-        let orders = self.cluster.world.orders.values();
+        let orders = self.cluster.world.group.orders.values();
         let mut others = orders.filter(|(_, order, _)| !order.waits_for_a_log());
         let late = others.find(|(node, _, given)| {
             let awake = (*given).max(self.cluster.paused_until(*node));
@@ -505,7 +502,7 @@ impl<S: Machine + 'static> Run<S> {
     }
 
     fn report_open(&mut self, is_due: impl Fn(&Self, (NodeId, Time)) -> bool) {
-        let open = self.cluster.world.judge.requests.open();
+        let open = self.judge().requests.open();
         let due = open.filter(|(_, node, asked)| is_due(self, (*node, *asked)));
         if let Some((op, node, Time(at))) = due.min_by_key(|(_, _, asked)| *asked) {
             let text = format!("request {op} to node {node} at {at} ns has no outcome");
@@ -545,11 +542,13 @@ impl<S: Machine + 'static> Run<S> {
         let nodes = self.cluster.nodes();
         // Each round over the nodes brings a batch, or one of the refusals after which the subscriber gives up.
         (0..(committed.0 + 1) * (nodes.len() as u64).pow(2)).any(|_| {
-            let node = nodes[self.cluster.world.subscribers[number].place];
+            let node = nodes[self.cluster.world.group.subscribers[number].place];
             let at = self.cluster.local(node);
             let batch = self.cluster.world.serve(at, number);
             batch.is_some_and(|batch| batch.end.index >= committed && !away.contains(&node))
-                || self.cluster.world.subscribers[number].position.is_none()
+                || self.cluster.world.group.subscribers[number]
+                    .position
+                    .is_none()
         })
     }
 
@@ -564,11 +563,11 @@ impl<S: Machine + 'static> Run<S> {
         };
         self.disconnect(away);
         for node in away {
-            self.cluster.world.subscribers[1].place = place(*node);
+            self.cluster.world.group.subscribers[1].place = place(*node);
         }
         let committed = self.cluster.commit_index();
         self.wait(8, |_| false);
-        for number in 0..self.cluster.world.subscribers.len() {
+        for number in 0..self.cluster.world.group.subscribers.len() {
             let has_caught_up = self.catches_up(number, committed, away);
             let text = "a subscriber of a healed cluster does not catch up";
             self.require(has_caught_up, Invariant::FollowersCatchUp, text);

@@ -8,7 +8,7 @@ use raft_core::collections::{IdMap, map_of, set_of, sort};
 use raft_core::groups::{GroupHosts, Procedure, ProcedureError, Report};
 use raft_core::{ChangeRefusal, Configuration, GroupId, Index, Members, NodeId, RequestId, Span};
 
-use crate::base::draw::Draw;
+use crate::draw::Draw;
 use crate::judge::Invariant;
 use crate::simulation::plan::fault::{Fault, FaultKind, pattern};
 use crate::simulation::plan::{MILLI, OPERATION, Target};
@@ -120,7 +120,7 @@ impl<S: Machine + 'static> Run<S> {
             self.in_group(GroupId(0), Self::operate_large_group);
             self.settle_groups();
         }
-        self.operate_beside_sick_host();
+        self.operate_beside_faulty_host();
     }
 
     /// Checks that every group converges, and is then led by a node of the highest priority.
@@ -347,11 +347,11 @@ impl<S: Machine + 'static> Run<S> {
     /// Returns the latest committed configuration of each group that has one.
     pub(super) fn configurations(&self) -> IdMap<GroupId, Committed> {
         let mut all = IdMap::new();
-        for world in self.cluster.worlds() {
-            if let Some((index, latest)) = world.judge.committed_configurations().pop_last() {
+        for group in self.cluster.world.groups() {
+            if let Some((index, latest)) = group.judge.committed_configurations().pop_last() {
                 let configuration = latest.clone();
                 all.insert(
-                    world.group,
+                    group.id,
                     Committed {
                         index,
                         configuration,
@@ -386,7 +386,7 @@ impl<S: Machine + 'static> Run<S> {
 
                 // No configuration on the way is more fragile than both the first and the last.
                 let least = failures_survived(&before.voters).min(failures_survived(&after.voters));
-                let committed = run.cluster.world.judge.committed_configurations();
+                let committed = run.judge().committed_configurations();
                 let mut on_the_way = committed.range(since..).map(|(_, known)| known);
                 let is_kept = on_the_way.all(|known| failures_survived(&known.voters) >= least);
                 run.require_true(

@@ -125,7 +125,7 @@ impl<S: Machine + 'static> Run<S> {
 
     /// Returns the size of the largest command that was sent after this request.
     fn largest_command_since(&self, op_before: u64) -> u64 {
-        let requester = &*self.cluster.world.requester;
+        let requester = &*self.cluster.world.group.requester;
         let asked = (op_before + 1..=self.last_op).filter_map(|op| requester.request(op));
         let sizes = asked.filter_map(|request| Some(request.command()?.encode().len() as u64));
         sizes.max().unwrap_or(0)

@@ -7,7 +7,7 @@ use raft_core::{NodeId, Span, Time};
 
 use super::Target;
 
-use crate::base::draw::Draw;
+use crate::draw::Draw;
 use crate::events::order::AdminCommand;
 use crate::events::trace::Clock;
 

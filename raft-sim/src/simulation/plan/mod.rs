@@ -12,8 +12,8 @@ use std::fmt;
 use raft_core::wal::WalOptions;
 use raft_core::{NodeId, Options, Span, Time};
 
-use crate::base::disk::DiskTraits;
-use crate::base::draw::Draw;
+use crate::disk::DiskTraits;
+use crate::draw::Draw;
 use crate::workload::machine::{Methods, uses};
 use crate::world::{Network, WAL_OPTIONS};
 
@@ -62,10 +62,12 @@ pub struct Plan {
     /// The duration of the faulty part, after which everything heals.
     pub time: Span,
     /// The faults, in order.
+    #[doc(hidden)]
     pub faults: Vec<Fault>,
     /// The number of clients that have sessions and repeat unanswered commands.
     pub clients: u64,
     /// The requests of clients, in order.
+    #[doc(hidden)]
     pub requests: Vec<Asked>,
     /// The nodes that heal first. Others are added if membership changes make them necessary. If a plan of the
     /// profile `Reference` has one node and none here, its requests go straight to the state machine.
@@ -76,13 +78,13 @@ pub struct Plan {
 
 /// Settings that several runs share.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Scope {
+pub(crate) struct Scope {
     /// The number of voters, or `None` for a random number from 1 to 12.
-    pub nodes: Option<u64>,
+    pub(crate) nodes: Option<u64>,
     /// The duration of the faulty part.
-    pub time: Span,
+    pub(crate) time: Span,
     /// The profile of faults.
-    pub profile: Profile,
+    pub(crate) profile: Profile,
 }
 
 /// Random streams that each decide about one aspect, so that a new aspect does not change the rest of a plan. They
@@ -116,7 +118,8 @@ pub(super) const PROCEDURES: u64 = u64::MAX - 25;
 pub(super) const OPERATION: u64 = u64::MAX - 26;
 pub(super) const STATE_SIZE: u64 = u64::MAX - 27;
 pub(super) const LARGE_STATE: u64 = u64::MAX - 28;
-pub(super) const SICK_HOSTS: u64 = u64::MAX - 29;
+pub(super) const FAULTY_HOSTS: u64 = u64::MAX - 29;
+pub(super) const FORMATION: u64 = u64::MAX - 30;
 
 /// The time by which the cluster of a plain plan has a leader, and has agreed on the version of its commands.
 pub(crate) const READY: Time = Time(1_100 * MILLI);
@@ -132,6 +135,14 @@ pub(crate) const MILLI: u64 = 1_000_000;
 pub(super) const SECOND: u64 = 1_000 * MILLI;
 
 impl Target {
+    /// Whether it is the leader, or one of the first `nodes` servers.
+    pub(super) const fn is_among(self, nodes: u64) -> bool {
+        match self {
+            Self::Leader => true,
+            Self::Node(node) => node.0 <= nodes,
+        }
+    }
+
     /// Returns the leader if `at_leader`, and otherwise this node.
     pub(crate) const fn leader_or(node: NodeId, at_leader: bool) -> Self {
         if at_leader {
@@ -159,8 +170,7 @@ impl Plan {
     }
 
     /// Draws the plan of a seed.
-    #[must_use]
-    pub fn draw(seed: u64, scope: &Scope) -> Self {
+    pub(crate) fn draw(seed: u64, scope: &Scope) -> Self {
         let mut draw = Draw::new(seed, 0);
         let nodes = draw.pick(&[1, 2, 3, 3, 3, 3, 3, 3, 3, 4, 5, 5, 5, 5, 6, 7]);
         let nodes = scope.nodes.unwrap_or_else(|| draw_many(seed, nodes));
@@ -251,7 +261,7 @@ impl Plan {
     /// images, slow calls, versions, replies in sessions, deadlines, `apply_encoded` and `prepare`.
     ///
     /// Every seventh seed with tolerated faults has such a combination, and any 1,792 consecutive seeds have all 256.
-    #[must_use]
+    #[doc(hidden)]
     pub fn methods(&self) -> Option<Methods> {
         let seed = self.seed;
         // An odd factor reaches every value, and changes most bits from one run to the next.

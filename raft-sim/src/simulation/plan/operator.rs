@@ -9,7 +9,7 @@ use raft_core::{NodeId, Span, Time};
 use super::fault::{Fault, FaultKind, few, pattern};
 use super::profile::Profile;
 use super::{IDLE, LEADING, LEAVING, MILLI, Plan, REPLACING, SECOND, SOLO, STOPPED, Target};
-use crate::base::draw::Draw;
+use crate::draw::Draw;
 use crate::events::order::AdminCommand;
 
 impl Plan {

@@ -8,7 +8,7 @@ use raft_core::{GroupId, NodeId, Span, Time};
 
 use super::fault::{Fault, FaultKind};
 use super::{PROCEDURES, Plan, SECOND, Target};
-use crate::base::draw::Draw;
+use crate::draw::Draw;
 
 impl Plan {
     /// Adds procedures at any time and host. They overlap with each other, and with the commands for single groups.

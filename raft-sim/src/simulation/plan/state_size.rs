@@ -3,7 +3,7 @@
 use raft_core::Span;
 
 use super::{Plan, STATE_SIZE};
-use crate::base::draw::Draw;
+use crate::draw::Draw;
 use crate::world::StateCosts;
 
 impl Plan {

@@ -8,7 +8,7 @@ use raft_core::{Bytes, GroupId};
 use super::machine::ErasedMachine;
 use super::machine_type::MachineType;
 use super::values::{ErasedCommand, ErasedQuery, ErasedReply, erase_request};
-use crate::base::draw::Draw;
+use crate::draw::Draw;
 use crate::workload::answers::RequestOf;
 use crate::workload::machine::{Machine, OpId};
 use crate::workload::requests::Requester;

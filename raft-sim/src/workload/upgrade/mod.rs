@@ -8,7 +8,7 @@ use raft_core::{Bytes, GroupId};
 use self::programs::Program;
 pub(crate) use self::programs::convert_reply;
 pub use self::programs::{ImageBytes, SentCommand, SentQuery, SharedReply, VersionedMachine};
-use crate::base::draw::Draw;
+use crate::draw::Draw;
 use crate::workload::answers::Answers;
 use crate::workload::{NodeContext, RemoteMachine, Request, Workload};
 

@@ -9,7 +9,7 @@ use raft_core::{
     Member, Node, Options, Outcome, Payload, Persist, ReadLog, RequestId, Restored, RoleKind,
     Session, SnapshotMeta, SnapshotTicket, Status, Term, Time,
 };
-use raft_sim::conformance::{Capability, Out, Runtime};
+use raft_sim::conformance::{Capability, DiskFaults, Out, Runtime};
 
 use super::Bug;
 use super::store::Store;
@@ -21,6 +21,9 @@ pub(super) struct Driver {
     bug: Bug,
     options: Options,
     store: Store,
+    faults: DiskFaults,
+    /// The writes that wait for space.
+    blocked: VecDeque<Action>,
     node: Option<Node>,
     actions: VecDeque<Action>,
     /// The reports that wait for the next sync.
@@ -75,10 +78,58 @@ impl Driver {
         self.node.as_mut().expect("the node runs")
     }
 
+    /// Carries out an action, unless it is a write that fails or has to wait for space.
+    fn attempt(&mut self, at: Time, action: Action, out: &mut Out) -> Option<Input> {
+        let (Action::Persist(_) | Action::CompactLog(_) | Action::Wipe { .. }) = action else {
+            return self.carry_out(at, action, out);
+        };
+        if !self.blocked.is_empty() || self.faults.grow_log().is_err() {
+            match (self.bug, &action) {
+                (Bug::FailsWhenFull, _) => return self.fail(),
+                (Bug::DropsWritesWhenFull, Action::Persist(write)) => {
+                    return Some(write.persisted());
+                }
+                _ => self.blocked.push_back(action),
+            }
+            return (self.bug != Bug::NeverReportsFull).then_some(Input::StorageFull);
+        }
+        if self.faults.write_log().is_ok() || self.bug == Bug::RepeatsFailedWrite {
+            return self.carry_out(at, action, out);
+        }
+        match (self.bug, action) {
+            (Bug::DropsWriteError, _) => None,
+            (Bug::ReportsFailedWrite, Action::Persist(write)) => Some(write.persisted()),
+            _ => self.fail(),
+        }
+    }
+
+    fn fail(&mut self) -> Option<Input> {
+        self.actions.clear();
+        self.written.clear();
+        Some(Input::StorageFailed)
+    }
+
+    fn sync(&mut self, at: Time) {
+        let has_failed = self.faults.sync_log().is_err();
+        match self.bug {
+            _ if !has_failed => self.store.sync(),
+            Bug::RetriesSync => self.faults.sync_log().expect("only one sync fails"),
+            Bug::ReportsFailedSync => {}
+            Bug::ReportsBeforeFailure => self.written.push(Input::StorageFailed),
+            Bug::DropsSyncError => self.written.clear(),
+            Bug::PanicsAtSyncError => panic!("the disk works"),
+            _ => self.written = vec![Input::StorageFailed],
+        }
+        for input in std::mem::take(&mut self.written) {
+            self.tell(at, Some(input));
+        }
+    }
+
     /// Carries out an action, and returns its completion if that can be reported now.
     fn carry_out(&mut self, at: Time, action: Action, out: &mut Out) -> Option<Input> {
         let bug = self.bug;
         match action {
+            Action::Send(_) if bug == Bug::DropsMessages => {}
             Action::Send(envelope) => out.send(*envelope),
             Action::Persist(mut write) => {
                 if bug == Bug::ReportsAnotherBoot {
@@ -104,6 +155,10 @@ impl Driver {
                     Bug::ReportsWipedBeforeSync => return Some(Input::Wiped { store }),
                     _ => self.written.push(Input::Wiped { store }),
                 }
+            }
+            Action::ReadLog(ReadLog { ticket, .. }) if self.faults.read_log().is_err() => {
+                let outcome = LogReadOutcome::Damaged;
+                return (bug != Bug::DropsReadError).then_some(Input::LogRead { ticket, outcome });
             }
             Action::ReadLog(read) if bug != Bug::IgnoresReadLog => return Some(self.read(read)),
             Action::Apply { entries } => return self.apply(&entries),
@@ -180,6 +235,13 @@ impl Driver {
             index = index.previous();
         }
         let snapshot = self.node().snapshot_meta(index)?;
+        if self.faults.write_snapshot().is_err() {
+            if self.bug == Bug::ReportsFailedSnapshot {
+                return Some(Input::SnapshotTaken { snapshot });
+            }
+            self.actions.push_back(Action::TakeSnapshot);
+            return None;
+        }
         let commands = self.applied.iter().map(|command| command.to_vec());
         let value = encode_reply::<Snapshot>(&(snapshot.clone(), commands.collect()));
         if self.bug == Bug::RemovesOldSnapshotEarly {
@@ -191,6 +253,13 @@ impl Driver {
     }
 
     fn restore(&mut self, id: EntryId) -> Option<Input> {
+        if self.faults.read_snapshot().is_err() {
+            self.last_applied = id.index;
+            return Some(match self.bug {
+                Bug::ReportsFailedRestore => Input::SnapshotRestored { id },
+                _ => Input::SnapshotDamaged { id },
+            });
+        }
         let Some((value, _)) = self.store.snapshots.get(&id) else {
             return Some(Input::SnapshotDamaged { id });
         };
@@ -290,7 +359,17 @@ impl Runtime for Driver {
         self.options = options;
     }
 
+    fn set_disk_faults(&mut self, faults: DiskFaults) {
+        self.faults = faults;
+    }
+
     fn start(&mut self, at: Time, new: &Restored, seed: u128) -> Result<(), String> {
+        let mut halts = false;
+        match self.faults.read_log() {
+            Err(_) if self.bug == Bug::StartsEmptyAfterReadError => self.store = Store::default(),
+            Err(_) if self.bug == Bug::HaltsAfterReadErrorInStart => halts = true,
+            read => read.map_err(|error| error.to_string())?,
+        }
         let restored = self
             .store
             .start(self.bug, new, self.options.tail_bytes_max)?;
@@ -301,6 +380,10 @@ impl Runtime for Driver {
         };
         let node = Node::new(at, self.options, restored, seed);
         self.node = Some(node.map_err(|error| error.to_string())?);
+        if halts {
+            let input = Input::StorageFailed;
+            self.handle(Event { at, input });
+        }
         Ok(())
     }
 
@@ -309,7 +392,8 @@ impl Runtime for Driver {
     }
 
     fn next_deadline(&self) -> Option<Time> {
-        self.node.as_ref()?.next_deadline()
+        let deadline = self.node.as_ref()?.next_deadline();
+        deadline.filter(|_| self.bug != Bug::HasNoDeadline)
     }
 
     fn handle(&mut self, Event { at, input }: Event) {
@@ -317,6 +401,7 @@ impl Runtime for Driver {
             Input::Receive(envelope) if envelope.body.is_between_replicas() => {
                 self.transfer(&envelope)
             }
+            Input::Receive(_) if self.bug == Bug::IgnoresMessages => None,
             Input::Read { request, .. } if self.reads_locally() => {
                 self.reads.push((request, Index(0)));
                 None
@@ -345,23 +430,28 @@ impl Runtime for Driver {
 
     fn step(&mut self, at: Time, out: &mut Out) -> bool {
         self.answer_reads(out);
+        if !self.blocked.is_empty() && self.faults.grow_log().is_ok() {
+            self.blocked.append(&mut self.actions);
+            std::mem::swap(&mut self.blocked, &mut self.actions);
+            let is_reported = self.bug != Bug::NeverReportsAvailable;
+            self.tell(at, is_reported.then_some(Input::StorageAvailable));
+        }
         let action = match self.bug {
             Bug::ReversesActions => self.actions.pop_back(),
             _ => self.actions.pop_front(),
         };
         if let Some(action) = action {
-            let completion = self.carry_out(at, action, out);
+            let completion = self.attempt(at, action, out);
             self.tell(at, completion);
             return true;
         }
         let mut actions = Vec::new();
-        self.node().drain(&mut actions);
+        if self.bug != Bug::NeverDrains {
+            self.node().drain(&mut actions);
+        }
         self.actions.extend(actions);
         if self.actions.is_empty() && !self.written.is_empty() {
-            self.store.sync();
-            for input in std::mem::take(&mut self.written) {
-                self.tell(at, Some(input));
-            }
+            self.sync(at);
             return true;
         }
         !self.actions.is_empty() || self.bug == Bug::IsAlwaysBusy
@@ -378,6 +468,7 @@ impl Runtime for Driver {
         *self = Self {
             options,
             store,
+            faults: self.faults.clone(),
             lists_reads: self.lists_reads,
             ..Self::new(self.bug)
         };

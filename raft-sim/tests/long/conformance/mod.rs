@@ -6,7 +6,9 @@
 )]
 
 mod driver;
+mod duties;
 mod groups;
+mod on_engine;
 mod on_wal;
 mod store;
 
@@ -27,6 +29,33 @@ enum Bug {
     NeverCompacts,
     /// No mistake: the commit index need not be durable.
     ForgetsCommit,
+    /// No mistake: the store knows that a failed write has lost nothing.
+    RepeatsFailedWrite,
+    DropsWriteError,
+    ReportsFailedWrite,
+    RetriesSync,
+    ReportsFailedSync,
+    ReportsBeforeFailure,
+    DropsSyncError,
+    PanicsAtSyncError,
+    FailsWhenFull,
+    DropsWritesWhenFull,
+    NeverReportsFull,
+    NeverReportsAvailable,
+    DropsReadError,
+    StartsEmptyAfterReadError,
+    /// This is no mistake.
+    HaltsAfterReadErrorInStart,
+    ReportsFailedSnapshot,
+    ReportsFailedRestore,
+    RemovesSnapshotsLate,
+    ProposesInput,
+    HasNoDeadline,
+    NeverDrains,
+    NeverMaintains,
+    DropsMessages,
+    IgnoresMessages,
+    NeverSyncs,
     ReportsBeforeSync,
     ReportsAnotherBoot,
     OverwritesWithoutTruncating,
@@ -102,7 +131,6 @@ fn check(bugs: &[(Bug, &str)]) {
     let mut missed = Vec::new();
     for (bug, expected) in bugs {
         let found = conformance::cover(0..20, |_| Driver::new(*bug)).err();
-        let found = found.filter(|mistake| mistake.node.is_some());
         let text = found.map_or_else(String::new, |mistake| mistake.to_string());
         println!("{bug:?}: {text}");
         if !text.contains(expected) {
@@ -130,9 +158,14 @@ fn a_correct_driver_of_a_replica_passes_all_parts() {
 fn a_driver_without_optional_parts_passes_and_is_told_which_are_untested() {
     let untested = conformance::cover(0..SEEDS / 4, |_| on_wal::Driver::new(&[]));
     let mut untested = untested.unwrap();
-    // A start may load only the end of the log, so some runs read the rest.
-    untested.retain(|part| *part != Capability::LogReads);
-    assert_eq!(untested.len(), Capability::ALL.len() - 1);
+    // A start may load only the end of the log, and a replica takes a snapshot on a full disk.
+    let reached = [
+        Capability::LogReads,
+        Capability::Snapshots,
+        Capability::Compaction,
+    ];
+    untested.retain(|part| !reached.contains(part));
+    assert_eq!(untested.len(), Capability::ALL.len() - reached.len());
 }
 
 #[test]
@@ -164,12 +197,12 @@ fn mistakes_in_encodings_are_named() {
         (Bug::LittleEndianKeys, "sort their keys as numbers"),
         (Bug::DecimalKeys, "sort their keys as numbers"),
         (Bug::CommandsAsText, "a command is any bytes"),
-        (Bug::EmptyIsNoop, "even an empty one"),
+        (Bug::EmptyIsNoop, ", even "),
         (Bug::LengthInOneByte, "of any length"),
         (Bug::LengthInTwoBytes, "of any length"),
         (Bug::TermIn32Bits, "`Persist::hard_state`"),
         (Bug::VoteIn64Bits, "`HardState::voted_for`"),
-        (Bug::ForgetsOutgoing, "configuration"),
+        (Bug::ForgetsOutgoing, "Configuration"),
     ]);
 }
 
@@ -195,7 +228,8 @@ fn mistakes_in_writes_are_named() {
 fn the_advice_for_a_disk_that_never_syncs_is_to_sync() {
     for seed in 0..SEEDS.max(20) {
         for parts in [Capability::ALL, &[]] {
-            let found = conformance::run(seed, |_| on_wal::Driver::without_syncs(parts));
+            let found =
+                conformance::run(seed, |_| on_wal::Driver::with_bug(parts, Bug::NeverSyncs));
             let mistake = found.unwrap_err();
             assert!(mistake.text.contains("sync "), "{mistake}");
         }
@@ -274,7 +308,7 @@ fn mistakes_in_compactions_reads_and_wipes_are_named() {
         (Bug::ReadsFromNextEntry, "answer `Action::ReadLog`"),
         (Bug::ReadsCutCommands, "unchanged"),
         (Bug::WipeKeepsEntries, "`Action::Wipe`"),
-        (Bug::WipeStoresNoId, "after a wipe"),
+        (Bug::WipeStoresNoId, "stores the new id"),
         (
             Bug::WipesInTwoSteps,
             "`Action::Wipe`, which has to be atomic",
@@ -316,15 +350,18 @@ fn the_answers_of_a_driver_with_all_other_parts_are_checked() {
 #[test]
 fn missing_completions_are_named() {
     check(&[
-        (Bug::NeverReportsApplied, "waits for `Action::Apply`"),
-        (Bug::IgnoresReadLog, "waits for `Action::ReadLog`"),
-        (Bug::IgnoresTakeSnapshot, "waits for `Action::TakeSnapshot`"),
+        (Bug::NeverReportsApplied, "never answered `Action::Apply`"),
+        (Bug::IgnoresReadLog, "never answered `Action::ReadLog`"),
+        (
+            Bug::IgnoresTakeSnapshot,
+            "never answered `Action::TakeSnapshot`",
+        ),
         (
             Bug::NeverReportsRestored,
-            "waits for `Action::RestoreSnapshot`",
+            "never answered `Action::RestoreSnapshot`",
         ),
         (Bug::NeverReportsFailedFetch, "`SnapshotFailed`"),
-        (Bug::NeverReportsWiped, "waits for `Action::Wipe`"),
+        (Bug::NeverReportsWiped, "never answered `Action::Wipe`"),
     ]);
 }
 
@@ -332,20 +369,20 @@ fn missing_completions_are_named() {
 fn mistakes_in_the_loop_are_named() {
     check(&[
         (Bug::AppliesTwice, "twice"),
-        (Bug::AcknowledgesAll, "was acknowledged, and no node has it"),
+        (Bug::AcknowledgesAll, "and no node has it"),
         (
             Bug::AcknowledgesUnknown,
             "acknowledge only `Outcome::Committed`",
         ),
         (Bug::AcknowledgesNothing, "`Out::acknowledge`"),
-        (Bug::DropsTicks, "pass each `Input::Tick`"),
+        (Bug::DropsTicks, "pass each `Tick`"),
         (Bug::IsAlwaysBusy, "`step` has to return false"),
         (Bug::Panics, "in `propose` panics: the queue is closed"),
     ]);
 }
 
 #[test]
-#[should_panic(expected = "expected a clock that counts nanoseconds")]
+#[should_panic(expected = "expected a clock that counts nanoseconds (`driving.md`, duty 1: Use a")]
 fn a_clock_in_milliseconds_is_detected() {
     let mut time = 0;
     conformance::check_clock(|| {

@@ -3,51 +3,18 @@
 use std::collections::VecDeque;
 use std::error::Error;
 
-use raft_core::replica::{Applied, Output, Replica, Serde, StateMachine};
-use raft_core::wal::{SnapshotStore, Wal, WalOptions};
+use raft_core::replica::{Output, Replica, Serde, SnapshotJob};
+use raft_core::wal::{LaneEvent, LogLane, LogTask, SnapshotStore, Wal, WalOptions};
 use raft_core::{Action, Bytes, Event, Input, Options, RequestId, Restored, Status, Time};
 use raft_sim::MemoryDisk;
-use raft_sim::conformance::{Capability, Out, Runtime};
+use raft_sim::conformance::engine::Commands;
+use raft_sim::conformance::{Capability, DiskFaults, Out, Runtime};
 
-#[derive(Default)]
-pub(super) struct Commands(pub(super) Vec<Bytes>);
-
-impl StateMachine for Commands {
-    type Command = Bytes;
-    type Query = ();
-    /// The number of commands, for a query.
-    type Reply = Option<usize>;
-    type Image = Serde<Vec<Vec<u8>>>;
-
-    fn apply(&mut self, entry: Applied<Bytes>) -> Self::Reply {
-        self.0.push(entry.command);
-        None
-    }
-
-    fn query(&self, (): &()) -> Self::Reply {
-        Some(self.0.len())
-    }
-
-    fn image(&self) -> Self::Image {
-        Serde(self.0.iter().map(|command| command.to_vec()).collect())
-    }
-
-    fn restore(&mut self, image: Self::Image) {
-        self.0 = image.0.into_iter().map(Bytes::from).collect();
-    }
-
-    fn encode_reply(_: &Option<usize>) -> Option<Bytes> {
-        None
-    }
-
-    fn decode_reply(_: &Bytes) -> Option<Option<usize>> {
-        None
-    }
-}
+use super::Bug;
 
 pub(super) struct Driver {
     parts: &'static [Capability],
-    never_syncs: bool,
+    bug: Bug,
     options: Options,
     disk: MemoryDisk,
     running: Option<Running>,
@@ -55,27 +22,28 @@ pub(super) struct Driver {
 
 struct Running {
     replica: Replica<Commands>,
-    log: Wal<MemoryDisk>,
+    log: LogLane<MemoryDisk>,
     snapshots: SnapshotStore<MemoryDisk>,
     outputs: VecDeque<Output<Commands>>,
-    written: Option<Input>,
+    bug: Bug,
+    /// A removal of snapshots that a bug has put off.
+    late_job: Option<SnapshotJob<Serde<Vec<Vec<u8>>>>>,
 }
 
 impl Driver {
     pub(super) fn new(parts: &'static [Capability]) -> Self {
         Self {
             parts,
-            never_syncs: false,
+            bug: Bug::None,
             options: Options::default(),
             disk: MemoryDisk::new(),
             running: None,
         }
     }
 
-    /// Returns a driver whose disk ignores all syncs after the creation of the log.
-    pub(super) fn without_syncs(parts: &'static [Capability]) -> Self {
+    pub(super) fn with_bug(parts: &'static [Capability], bug: Bug) -> Self {
         Self {
-            never_syncs: true,
+            bug,
             ..Self::new(parts)
         }
     }
@@ -84,7 +52,7 @@ impl Driver {
         if self.disk.names().is_empty() {
             Wal::create(&mut self.disk, new.identity, &new.configuration)?;
         }
-        self.disk.set_lying(self.never_syncs);
+        self.disk.set_lying(self.bug == Bug::NeverSyncs);
         let options = WalOptions {
             segment_bytes: 64 << 10,
             ..WalOptions::default()
@@ -92,10 +60,11 @@ impl Driver {
         let (log, restored) = Wal::recover(self.disk.clone(), options)?;
         Ok(Running {
             replica: Replica::new(at, self.options, restored, Commands::default(), seed)?,
-            log,
+            log: LogLane::new(log),
             snapshots: SnapshotStore::open(self.disk.clone())?,
             outputs: VecDeque::new(),
-            written: None,
+            bug: self.bug,
+            late_job: None,
         })
     }
 
@@ -112,20 +81,11 @@ impl Running {
     fn carry_out(&mut self, at: Time, output: Output<Commands>, out: &mut Out) {
         match output {
             Output::Action(Action::Send(envelope)) => out.send(*envelope),
-            Output::Action(Action::Persist(write)) => {
-                self.log.append(&write).expect("the disk works");
-                self.written = Some(write.persisted());
-            }
-            Output::Action(Action::CompactLog(log)) => {
-                self.log.compact(&log).expect("the disk works")
-            }
-            Output::Action(Action::Wipe { store }) => {
-                self.log.wipe(store).expect("the disk works");
-                let input = Input::Wiped { store };
-                self.replica.handle(Event { at, input });
-            }
+            Output::Action(Action::Persist(write)) => self.log.push(LogTask::Persist(write)),
+            Output::Action(Action::CompactLog(log)) => self.log.push(LogTask::Compact(log)),
+            Output::Action(Action::Wipe { store }) => self.log.push(LogTask::Wipe(store)),
             Output::Action(Action::ReadLog(read)) => {
-                let (ticket, outcome) = (read.ticket, self.log.read(&read));
+                let (ticket, outcome) = (read.ticket, self.log.wal_mut().read(&read));
                 let input = Input::LogRead { ticket, outcome };
                 self.replica.handle(Event { at, input });
             }
@@ -137,12 +97,35 @@ impl Running {
                 request,
                 result: Ok(Some(commands)),
             } => out.answer(request, commands),
-            other => {
-                if let Some(job) = other.into_snapshot_job() {
-                    self.replica.snapshot_done(at, job.run(&mut self.snapshots));
+            Output::Job(_) if self.bug == Bug::IgnoresTakeSnapshot => {}
+            Output::Job(job @ SnapshotJob::Retain(_)) if self.bug == Bug::RemovesSnapshotsLate => {
+                if let Some(late) = self.late_job.replace(job) {
+                    late.run(&mut self.snapshots);
                 }
             }
+            Output::Job(job) => self.replica.complete(at, job.run(&mut self.snapshots)),
+            _ => {}
         }
+    }
+
+    /// Writes and syncs what has space. Returns whether there was anything to report.
+    fn sync(&mut self, at: Time) -> bool {
+        let mut events = Vec::new();
+        let mut synced = self.log.sync(&mut events);
+        if synced.is_ok() && !self.log.is_prepared() && self.bug != Bug::NeverMaintains {
+            synced = self.log.maintain(&mut events);
+        }
+        if synced.is_err() && self.log.wal().has_failed() {
+            if self.bug == Bug::DropsSyncError {
+                return false;
+            }
+            events.push(LaneEvent::Input(Input::StorageFailed));
+        }
+        let has_worked = !events.is_empty() || self.log.has_work();
+        for event in events {
+            self.replica.complete(at, event);
+        }
+        has_worked
     }
 }
 
@@ -153,6 +136,10 @@ impl Runtime for Driver {
 
     fn configure(&mut self, options: Options) {
         self.options = options;
+    }
+
+    fn set_disk_faults(&mut self, faults: DiskFaults) {
+        self.disk.set_faults(faults);
     }
 
     fn start(&mut self, at: Time, new: &Restored, seed: u128) -> Result<(), String> {
@@ -176,6 +163,10 @@ impl Runtime for Driver {
     }
 
     fn propose(&mut self, at: Time, request: RequestId, command: Bytes) {
+        if self.bug == Bug::ProposesInput {
+            let input = Input::Propose { request, command };
+            return self.handle(Event { at, input });
+        }
         self.running().replica.propose(at, request, &command);
     }
 
@@ -191,11 +182,11 @@ impl Runtime for Driver {
         let running = self.running();
         if let Some(output) = running.outputs.pop_front() {
             running.carry_out(at, output, out);
+            // The power can fail between the write and the sync, which reports any lasting error.
+            running.log.write().ok();
             return true;
         }
-        if let Some(input) = running.written.take() {
-            running.log.sync().expect("the disk works");
-            running.replica.handle(Event { at, input });
+        if running.sync(at) {
             return true;
         }
         let mut outputs = Vec::new();

@@ -1,8 +1,9 @@
 //! Simulations with the options of the user's program.
 
 use raft_core::{Options, Span};
+#[cfg(feature = "cli")]
+use raft_sim::checks::degradation::Degradation;
 use raft_sim::client::{ClientSimulation, Environment};
-use raft_sim::degradation::Degradation;
 use raft_sim::{FaultKind, Simulation};
 
 use super::hotel::guests::checkout;
@@ -106,6 +107,7 @@ fn options_out_of_range_are_refused() {
 }
 
 /// The members never agreed on the version. Its commands were refused, and the report blamed a dead node.
+#[cfg(feature = "cli")]
 #[test]
 fn a_machine_with_versions_passes_the_checks_of_degradation() {
     for uses in [VERSIONS, ONLY_NEW] {

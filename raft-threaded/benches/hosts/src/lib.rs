@@ -8,7 +8,7 @@
 mod cases;
 mod clock;
 mod cluster;
-#[path = "../../compare/src/figures.rs"]
+#[path = "../../../raft-kv/benches/compare/src/figures.rs"]
 #[expect(dead_code, reason = "only `compare` measures latencies")]
 mod figures;
 mod node;

@@ -5,14 +5,13 @@
 
 use bytes::Bytes;
 use raft_core::Span;
+use raft_threaded::os::clock::since_1970;
 
 use super::decimal::{Decimal, NotDecimal};
 use super::overlay::{Overlay, Stop};
-use crate::base::clock::since_1970;
-use crate::base::random::random;
-use crate::kv::resp::Reply;
-use crate::kv::store::expiry::from_time_of_day;
-use crate::kv::store::{Condition, Expiry, KvCommand, KvQuery, VALUE_BYTES_MAX, scan};
+use crate::resp::Reply;
+use crate::store::expiry::from_time_of_day;
+use crate::store::{Condition, Expiry, KvCommand, KvQuery, VALUE_BYTES_MAX, scan};
 
 pub(crate) const SECOND: Span = Span::from_millis(1_000);
 pub(crate) const MILLISECOND: Span = Span::from_millis(1);
@@ -195,7 +194,7 @@ impl Computed {
             Self::Query(query) => state.answer(query),
             Self::Keys(pattern) => Ok(scan::keys(state.read_all()?, pattern)),
             Self::RandomKey => {
-                let point = random().map_or(0, |draw| u64::try_from(draw >> 65).unwrap_or(0));
+                let point = getrandom::u64().map_or(0, |draw| draw >> 1);
                 state.key_near(point).map(Reply::optional)
             }
         }

@@ -1,12 +1,12 @@
-//! The state that programs see: the store of this node, changed by what programs have written since.
+//! The state that routines see: the store of this node, changed by what routines have written since.
 //!
 //! The first use of a key copies it to a scratch store. There, commands are executed by the code that replicas execute,
-//! so a program sees what its writes will do. The writes and the versions of all keys that were read become one
+//! so a routine sees what its writes will do. The writes and the versions of all keys that were read become one
 //! transaction: it is applied only if the keys are still as they were.
 //!
-//! Invariant: the replies and writes of a program that writes depend only on keys whose versions
+//! Invariant: the replies and writes of a routine that writes depend only on keys whose versions
 //! are part of the transaction, and on writes that are. Other replies come from the entry of the
-//! transaction. Only a program without writes may depend on all keys, of a state that is fresh.
+//! transaction. Only a routine without writes may depend on all keys, of a state that is fresh.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,20 +14,20 @@ use bytes::Bytes;
 use raft_core::{Index, Span};
 
 use super::commands::MILLISECOND;
-use crate::kv::resp::Reply;
-use crate::kv::store::excerpt::{Base, KeyState};
-use crate::kv::store::expiry::{SPAN_MAX, from_deadline};
-use crate::kv::store::{
+use crate::resp::Reply;
+use crate::store::excerpt::{Base, KeyState};
+use crate::store::expiry::{SPAN_MAX, from_deadline};
+use crate::store::{
     Expiry, KvCommand, KvQuery, KvStore, MOVED_BYTES_MAX, Step, VALUE_BYTES_MAX, Watched,
     key_versions, scan, value_too_large,
 };
 
-/// The maximum size of the transaction of one program, as of a queued one.
+/// The maximum size of the transaction of one routine, as of a queued one.
 const BYTES_MAX: usize = 16 << 20;
 /// The size of the version and the lengths of a key that was read.
 const VERSION_BYTES: usize = 16;
 
-/// The state that programs see.
+/// The state that routines see.
 #[derive(Debug)]
 pub(crate) struct Overlay<'a> {
     base: &'a dyn Base,
@@ -55,19 +55,19 @@ struct Known {
     version: Option<Index>,
     /// Whether more than [logged](Overlay::log) steps have used it.
     is_watched: bool,
-    /// Whether a program has changed it.
+    /// Whether a routine has changed it.
     is_written: bool,
 }
 
-/// The overlay's notes about the running program.
+/// The overlay's notes about the running routine.
 #[derive(Debug, Default)]
 struct Running {
     rights: Rights,
-    /// The lengths before the program.
+    /// The lengths before the routine.
     steps: usize,
     bytes: usize,
     moved: usize,
-    /// The keys that the program used.
+    /// The keys that the routine used.
     keys: BTreeSet<Bytes>,
     /// Whether it has written anything.
     has_written: bool,
@@ -79,7 +79,7 @@ struct Running {
     logged: Vec<Logged>,
 }
 
-/// What the current command of a program has done. A script is one command.
+/// What the current command of a routine has done. A script is one command.
 #[derive(Debug, Default)]
 struct CommandUse {
     has_written: bool,
@@ -90,13 +90,13 @@ struct CommandUse {
 /// A reply that the entry of the transaction gives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Logged {
-    /// The place among the replies of the program.
+    /// The place among the replies of the routine.
     pub(crate) place: usize,
     /// The place among the steps of the transaction.
     pub(crate) step: usize,
 }
 
-/// The reason why a program cannot go on. Its writes are discarded.
+/// The reason why a routine cannot go on. Its writes are discarded.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Stop {
     /// It needs a fresh state, and a transaction of its own or in which it comes first.
@@ -130,10 +130,10 @@ fn all_keys_with_writes() -> Stop {
     Stop::Refused(error.to_string())
 }
 
-/// The permissions of a program.
+/// The permissions of a routine.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Rights {
-    /// Whether the base includes all that was acknowledged before the program was sent.
+    /// Whether the base includes all that was acknowledged before the routine was sent.
     pub(crate) is_fresh: bool,
     pub(crate) may_write: bool,
 }
@@ -169,7 +169,7 @@ impl<'a> Overlay<'a> {
         self.is_clock_trusted = true;
     }
 
-    /// Notes that the next program begins.
+    /// Notes that the next routine begins.
     pub(crate) fn begin(&mut self, rights: Rights) {
         self.running = Running {
             rights,
@@ -180,19 +180,19 @@ impl<'a> Overlay<'a> {
         };
     }
 
-    /// Whether the program has written anything.
+    /// Whether the routine has written anything.
     pub(crate) const fn has_written(&self) -> bool {
         self.running.has_written
     }
 
-    /// Returns the writes of the program.
+    /// Returns the writes of the routine.
     pub(crate) fn writes(&self) -> impl Iterator<Item = &KvCommand> {
         self.steps[self.running.steps..]
             .iter()
             .filter_map(Step::command)
     }
 
-    /// Returns a key as it was before the first program, or none if the base lacks it.
+    /// Returns a key as it was before the first routine, or none if the base lacks it.
     pub(crate) fn in_base(&self, key: &[u8]) -> Option<KeyState> {
         self.base.key(key, self.clock)
     }
@@ -202,7 +202,7 @@ impl<'a> Overlay<'a> {
         core::mem::take(&mut self.running.command).has_read_all
     }
 
-    /// Leaves `DBSIZE` to the entry of the transaction; its reply has this place among those of the program.
+    /// Leaves `DBSIZE` to the entry of the transaction; its reply has this place among those of the routine.
     pub(crate) fn log_size(&mut self, place: usize) {
         self.push_logged(Step::Read(KvQuery::DbSize), place);
     }
@@ -216,7 +216,7 @@ impl<'a> Overlay<'a> {
         self.steps.push(step);
     }
 
-    /// Takes `DBSIZE` out of the transaction of a program that has not written; returns the places of the replies.
+    /// Takes `DBSIZE` out of the transaction of a routine that has not written; returns the places of the replies.
     pub(crate) fn unlog(&mut self) -> impl Iterator<Item = usize> + use<> {
         self.discard();
         self.logged().into_iter().map(|logged| logged.place)
@@ -227,19 +227,19 @@ impl<'a> Overlay<'a> {
         core::mem::take(&mut self.running.logged)
     }
 
-    /// Returns the keys that the program used.
+    /// Returns the keys that the routine used.
     pub(crate) fn keys(&mut self) -> BTreeSet<Bytes> {
         core::mem::take(&mut self.running.keys)
     }
 
-    /// Discards the writes of the program. They remain visible, so no other program may follow.
+    /// Discards the writes of the routine. They remain visible, so no other routine may follow.
     pub(crate) fn discard(&mut self) {
         self.steps.truncate(self.running.steps);
         self.bytes = self.running.bytes;
         self.moved = self.running.moved;
     }
 
-    /// Whether there is capacity for the writes of another program.
+    /// Whether there is capacity for the writes of another routine.
     pub(crate) const fn has_room(&self) -> bool {
         self.bytes < BYTES_MAX / 16 && self.moved < MOVED_BYTES_MAX / 4
     }
@@ -253,7 +253,7 @@ impl<'a> Overlay<'a> {
         Ok(!is_written && key_versions::is_unchanged(found.changed, version))
     }
 
-    /// Returns a key as the program would see it, without making it a part of the transaction.
+    /// Returns a key as the routine would see it, without making it a part of the transaction.
     #[cfg(feature = "scripts")]
     pub(crate) fn peek(&self, key: &Bytes) -> Option<KeyState> {
         if self.flushed || self.known.contains_key(key) {
@@ -262,7 +262,7 @@ impl<'a> Overlay<'a> {
         self.base.key(key, self.clock)
     }
 
-    /// Returns the reply to every write command if the program may not write.
+    /// Returns the reply to every write command if the routine may not write.
     pub(crate) fn write_refusal(&self) -> Option<Reply> {
         let error = "ERR Write commands are not allowed from read-only scripts.";
         (!self.running.rights.may_write).then(|| Reply::Error(error.to_string()))
@@ -316,8 +316,8 @@ impl<'a> Overlay<'a> {
     }
 
     /// Leaves a plain step with keys to the entry of the transaction; its reply has this place among
-    /// those of the program. So other writers of its keys cause no conflict, unless another program
-    /// uses these keys. Returns the reply for the case that no program writes.
+    /// those of the routine. So other writers of its keys cause no conflict, unless another routine
+    /// uses these keys. Returns the reply for the case that no routine writes.
     pub(crate) fn log(&mut self, step: &Step, place: usize) -> Result<Reply, Stop> {
         // The entry drops values beyond its limit for replies, and such a value exists nowhere else.
         if let Some(command) = step.command().filter(|command| command.returns_value()) {
@@ -377,7 +377,7 @@ impl<'a> Overlay<'a> {
         if is_small {
             Ok(())
         } else if self.running.bytes > 0 {
-            // There may be room without the other programs.
+            // There may be room without the other routines.
             Err(Stop::Fresh)
         } else {
             Err(Stop::Refused(format!(
@@ -446,7 +446,7 @@ impl<'a> Overlay<'a> {
         self.whole()
     }
 
-    /// Returns the whole store, without what this program has written.
+    /// Returns the whole store, without what this routine has written.
     fn whole(&self) -> Result<&'a KvStore, Stop> {
         let is_first = self.running.steps == 0;
         if !is_first || !self.running.rights.is_fresh {
@@ -473,7 +473,7 @@ impl<'a> Overlay<'a> {
         Ok(found)
     }
 
-    /// Returns the keys that the program sees in the whole store, from a hash on.
+    /// Returns the keys that the routine sees in the whole store, from a hash on.
     fn keys_from<'b>(
         &'b self,
         store: &'b KvStore,
@@ -520,7 +520,7 @@ impl<'a> Overlay<'a> {
         Ok(())
     }
 
-    /// Returns the transaction of all programs, and empties the scratch store. It has no steps if
+    /// Returns the transaction of all routines, and empties the scratch store. It has no steps if
     /// nothing was changed.
     pub(crate) fn finish(mut self) -> (Watched, Vec<Step>) {
         if !self.flushed && !self.known.values().any(|known| known.is_written) {
@@ -536,7 +536,7 @@ impl<'a> Overlay<'a> {
 
 #[cfg(feature = "scripts")]
 impl Overlay<'_> {
-    /// Runs a part of the program, which may write only if the program may, too.
+    /// Runs a part of the routine, which may write only if the routine may, too.
     pub(crate) fn run_part<T>(&mut self, may_write: bool, run: impl FnOnce(&mut Self) -> T) -> T {
         let before = self.running.rights.may_write;
         self.running.rights.may_write = before && may_write;
@@ -549,9 +549,9 @@ impl Overlay<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kv::store::tests::set;
+    use crate::store::tests::set;
 
-    /// Runs one program and returns its transaction.
+    /// Runs one routine and returns its transaction.
     fn written(
         store: &KvStore,
         run: impl FnOnce(&mut Overlay<'_>) -> Result<Reply, Stop>,
@@ -645,7 +645,7 @@ mod tests {
             let remove = |byte| KvCommand::Del(vec![vec![byte; BYTES_MAX / 4].into()]);
             let result = (0..5).try_for_each(|byte| state.execute(remove(byte)).map(drop));
             assert!(matches!(result, Err(Stop::Refused(_))), "{result:?}");
-            // Other programs may share the transaction.
+            // Other routines may share the transaction.
             assert!(state.finish().0.encode().len() <= BYTES_MAX);
         }
     }

@@ -1,12 +1,12 @@
-//! Runs programs on threads of their own, so that none holds the replica's thread.
+//! Runs routines on threads of their own, so that none holds the driving thread.
 //!
-//! An [`Executor`] takes a [`Job`]: some programs, and the state that they read. It runs them one after the other on an
+//! An [`Executor`] takes a [`Job`]: some routines, and the state that they read. It runs them one after the other on an
 //! overlay, and returns their replies with the transaction of their writes. For scripts, it drives a worker.
 //!
-//! Invariant: a job ends soon after its time limit, whatever its programs do.
+//! Invariant: a job ends soon after its time limit, whatever its routines do.
 
-mod program;
 mod room;
+mod routine;
 #[cfg_attr(not(feature = "scripts"), path = "scripts/disabled.rs")]
 pub(crate) mod scripts;
 
@@ -16,24 +16,23 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::Waker;
 use std::thread::{self, JoinHandle};
 
 use bytes::Bytes;
-use crossbeam_channel::{Sender, bounded};
+use crossbeam_channel::{Receiver, Sender, bounded};
 use raft_core::{Span, Time};
+use raft_threaded::os::clock;
 
-pub(crate) use self::program::declare_keys;
 use self::room::JobRoom;
 pub(crate) use self::room::Room;
+pub(crate) use self::routine::declare_keys;
 use self::scripts::Supervisor;
-use crate::base::clock;
-use crate::base::inbox::{Inbox, Wakeup, inbox};
-use crate::base::threads::spawn;
-use crate::kv::compute::overlay::{Logged, Overlay, Rights, Stop};
-use crate::kv::parse::Program;
-use crate::kv::resp::Reply;
-use crate::kv::store::excerpt::Base;
-use crate::kv::store::{KvStore, REPLY_BYTES_MAX, Step, Watched};
+use crate::compute::overlay::{Logged, Overlay, Rights, Stop};
+use crate::parse::Routine;
+use crate::resp::Reply;
+use crate::store::excerpt::Base;
+use crate::store::{KvStore, REPLY_BYTES_MAX, Step, Watched};
 
 /// The error for a logged read whose values have become too large for the way to the client.
 /// It may stand in the reply to a transaction, whose writes must not be repeated.
@@ -55,7 +54,7 @@ pub enum Scripts {
     Process(PathBuf),
 }
 
-/// Programs to run, and their state.
+/// Routines to run, and their state.
 #[derive(Debug)]
 pub(crate) struct Job {
     pub(crate) base: Box<dyn Base + Send>,
@@ -63,44 +62,44 @@ pub(crate) struct Job {
     pub(crate) clock: Span,
     /// Whether that is the running clock of a leader.
     pub(crate) is_clock_trusted: bool,
-    /// The room for the writes of all programs together, unless it is ample.
+    /// The room for the writes of all routines together, unless it is ample.
     pub(crate) room: Option<Room>,
     pub(crate) calls: Vec<Call>,
     pub(crate) limits: TimeLimits,
-    /// The time after which no further program begins.
+    /// The time after which no further routine begins.
     pub(crate) time: Span,
 }
 
-/// A program of a job.
+/// A routine of a job.
 #[derive(Debug)]
 pub(crate) struct Call {
-    pub(crate) program: Arc<Program>,
+    pub(crate) routine: Arc<Routine>,
     pub(crate) rights: Rights,
-    /// The size of a reply above which the program has no effect.
+    /// The size of a reply above which the routine has no effect.
     pub(crate) reply_bytes_max: usize,
 }
 
-/// The time limits of a program.
+/// The time limits of a routine.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct TimeLimits {
     /// The processor time after which a script ends itself.
     pub(crate) processor: Span,
-    /// The time after which the program ends in any case, if necessary with its worker.
+    /// The time after which the routine ends in any case, if necessary with its worker.
     pub(crate) elapsed: Span,
 }
 
 /// The result of a job.
 #[derive(Debug, Default)]
 pub(crate) struct Finished {
-    /// The results of the first programs.
+    /// The results of the first routines.
     pub(crate) runs: Vec<Run>,
-    /// Why the next program has none, if it began.
+    /// Why the next routine has none, if it began.
     pub(crate) stop: Option<Stop>,
     pub(crate) watched: Watched,
     pub(crate) steps: Vec<Step>,
 }
 
-/// The result of a program.
+/// The result of a routine.
 #[derive(Debug)]
 pub(crate) struct Run {
     pub(crate) reply: Reply,
@@ -135,22 +134,20 @@ impl Run {
 #[derive(Debug)]
 pub(crate) struct Executor {
     thread: Option<(Sender<Job>, JoinHandle<()>)>,
-    results: Inbox<thread::Result<Finished>>,
+    results: Receiver<thread::Result<Finished>>,
     is_ending: Arc<AtomicBool>,
 }
 
 impl Executor {
     /// Starts the thread. With `is_eager`, it starts a worker process immediately, which reports its isolation.
-    pub(crate) fn start(
-        scripts: Scripts,
-        is_eager: bool,
-        wakeup: &Arc<Wakeup>,
-    ) -> io::Result<Self> {
+    pub(crate) fn start(scripts: Scripts, is_eager: bool, waker: &Waker) -> io::Result<Self> {
         let (jobs, waiting) = bounded(1);
-        let (outlet, results) = inbox(1, wakeup);
+        let (finished, results) = bounded(1);
+        let waker = waker.clone();
         let is_ending = Arc::new(AtomicBool::new(false));
         let flag = Arc::clone(&is_ending);
-        let thread = spawn("raft-programs", move || {
+        let builder = thread::Builder::new().name("raft-routines".to_string());
+        let thread = builder.spawn(move || {
             let mut runner = Runner {
                 scripts: Supervisor::new(scripts, is_eager, Arc::clone(&flag)),
                 is_ending: flag,
@@ -159,7 +156,9 @@ impl Executor {
             let mut scratch = KvStore::default();
             for job in waiting {
                 let run = AssertUnwindSafe(|| runner.run(job, &mut scratch));
-                outlet.send(catch_unwind(run));
+                // The receiver outlives this thread, and has taken the previous result.
+                let _ = finished.send(catch_unwind(run));
+                waker.wake_by_ref();
             }
         })?;
         Ok(Self {
@@ -178,7 +177,7 @@ impl Executor {
 
     /// Returns the result of the job if it has ended. A panic continues in the caller.
     pub(crate) fn finished(&self) -> Option<Finished> {
-        let result = self.results.take()?;
+        let result = self.results.try_recv().ok()?;
         Some(result.unwrap_or_else(|panic| resume_unwind(panic)))
     }
 }
@@ -198,7 +197,7 @@ impl Drop for Executor {
 struct Runner {
     scripts: Supervisor,
     is_ending: Arc<AtomicBool>,
-    /// The end of the running program's time.
+    /// The end of the running routine's time.
     until: Time,
 }
 
@@ -218,7 +217,7 @@ impl Runner {
                 .send_ahead(&job.calls[place..], job.limits, end, &state);
             state.begin(call.rights);
             self.until = clock::now() + job.limits.elapsed;
-            let mut result = self.execute(&call.program, job.limits, &mut state);
+            let mut result = self.execute(&call.routine, job.limits, &mut state);
             if let Some(room) = &mut room {
                 result = result.and_then(|reply| room.admit(&state).map(|()| reply));
             }
@@ -256,7 +255,7 @@ impl Runner {
         finished
     }
 
-    /// Fails if the running program has to end.
+    /// Fails if the running routine has to end.
     fn check_time(&self) -> Result<(), Stop> {
         if clock::now() >= self.until || self.is_ending.load(Ordering::Relaxed) {
             return Err(Stop::Slow);

@@ -1,10 +1,10 @@
-//! The room for further data, against which commands and programs are checked before they are proposed.
+//! The room for further data, against which commands and routines are checked before they are proposed.
 
 use std::cell::Cell;
 
-use crate::kv::compute::overlay::{Overlay, Stop};
-use crate::kv::store::projection::{Change, Projection};
-use crate::kv::store::size::Growth;
+use crate::compute::overlay::{Overlay, Stop};
+use crate::store::projection::{Change, Projection};
+use crate::store::size::Growth;
 
 /// The writes that a node accepts at one moment.
 #[derive(Clone, Copy, Debug)]
@@ -43,7 +43,7 @@ impl Room {
     }
 }
 
-/// The room that the earlier programs of a job have left.
+/// The room that the earlier routines of a job have left.
 #[derive(Debug)]
 pub(super) struct JobRoom {
     room: Room,
@@ -58,7 +58,7 @@ impl JobRoom {
         }
     }
 
-    /// Takes the room for the writes of the program that has just run.
+    /// Takes the room for the writes of the routine that has just run.
     pub(super) fn admit(&mut self, state: &Overlay<'_>) -> Result<(), Stop> {
         let lacks_key = Cell::new(false);
         let stored = |key: &[u8]| {

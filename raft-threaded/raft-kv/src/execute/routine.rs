@@ -1,31 +1,31 @@
-//! One run of a program on an overlay.
+//! One run of a routine on an overlay.
 
 use bytes::Bytes;
 
 use super::{Runner, TimeLimits};
-use crate::kv::compute::commands;
-use crate::kv::compute::overlay::{Overlay, Stop, all_keys_beside_writes};
-use crate::kv::parse::{Batch, Item, Local, Parsed, Program, ReplySize, Script, table};
-use crate::kv::resp::{REDIS_VERSION, Reply};
-use crate::kv::store::{KvQuery, Step};
+use crate::compute::commands;
+use crate::compute::overlay::{Overlay, Stop, all_keys_beside_writes};
+use crate::parse::{Batch, Item, Local, Parsed, ReplySize, Routine, Script, table};
+use crate::resp::{REDIS_VERSION, Reply};
+use crate::store::{KvQuery, Step};
 
-/// Adds the keys that a program names. It may use others, too.
-pub(crate) fn declare_keys<'a>(program: &'a Program, keys: &mut Vec<&'a Bytes>) {
-    match program {
-        Program::Computed(computed) => keys.extend(computed.keys_read()),
-        Program::Command(words) => {
+/// Adds the keys that a routine names. It may use others, too.
+pub(crate) fn declare_keys<'a>(routine: &'a Routine, keys: &mut Vec<&'a Bytes>) {
+    match routine {
+        Routine::Computed(computed) => keys.extend(computed.keys_read()),
+        Routine::Command(words) => {
             let spec = table::find(words).into_iter();
             keys.extend(spec.flat_map(|spec| spec.keys_in(words)));
         }
-        Program::Stale(program) => declare_keys(program, keys),
-        Program::Script(Script::Run { keys: named, .. }) => keys.extend(named),
-        Program::Script(_) => {}
-        Program::Batch(batch) => {
+        Routine::Stale(routine) => declare_keys(routine, keys),
+        Routine::Script(Script::Run { keys: named, .. }) => keys.extend(named),
+        Routine::Script(_) => {}
+        Routine::Batch(batch) => {
             keys.extend(batch.watched.0.iter().map(|(key, _)| key));
             for item in &batch.items {
                 match item {
                     Item::Step(step) => keys.extend(step.keys()),
-                    Item::Program(program) => declare_keys(program, keys),
+                    Item::Routine(routine) => declare_keys(routine, keys),
                     Item::Local(_) | Item::Known(_) => {}
                 }
             }
@@ -36,16 +36,16 @@ pub(crate) fn declare_keys<'a>(program: &'a Program, keys: &mut Vec<&'a Bytes>) 
 impl Runner {
     pub(super) fn execute(
         &mut self,
-        program: &Program,
+        routine: &Routine,
         limits: TimeLimits,
         state: &mut Overlay<'_>,
     ) -> Result<Reply, Stop> {
-        match program {
-            Program::Computed(computed) => computed.run(state),
-            Program::Command(words) => execute_command(parse(words, state), state),
-            Program::Stale(program) => self.execute(program, limits, state),
-            Program::Batch(batch) => self.execute_batch(batch, limits, state),
-            Program::Script(script) => self.scripts.run(script, limits, &mut self.until, state),
+        match routine {
+            Routine::Computed(computed) => computed.run(state),
+            Routine::Command(words) => execute_command(parse(words, state), state),
+            Routine::Stale(routine) => self.execute(routine, limits, state),
+            Routine::Batch(batch) => self.execute_batch(batch, limits, state),
+            Routine::Script(script) => self.scripts.run(script, limits, &mut self.until, state),
         }
     }
 
@@ -60,7 +60,7 @@ impl Runner {
                 return Ok(Reply::NullArray);
             }
         }
-        // Plain commands are a program only if they have joined the programs of their connection.
+        // Plain commands are a routine only if they have joined the routines of their connection.
         let is_plain = |item: &Item| item.step().is_some_and(|step| !step.keys().is_empty());
         let has_joined = batch.items.iter().all(is_plain);
         let mut replies = Vec::with_capacity(batch.items.len());
@@ -78,7 +78,7 @@ impl Runner {
                 }
                 Item::Step(Step::Write(command)) => state.execute(command.clone())?,
                 Item::Step(Step::Read(query)) => state.answer(query)?,
-                Item::Program(program) => self.execute(program, limits, state)?,
+                Item::Routine(routine) => self.execute(routine, limits, state)?,
                 Item::Known(reply) => reply.clone(),
                 Item::Local(_) => unreachable!("local commands are answered before"),
             };
@@ -133,7 +133,7 @@ pub(super) fn execute_command(
         Err(error) => Reply::Error(error),
         Ok(Parsed::Write(command)) => state.execute(command)?,
         Ok(Parsed::Read(query)) => state.answer(&query)?,
-        Ok(Parsed::Program(Program::Computed(computed))) => computed.run(state)?,
+        Ok(Parsed::Routine(Routine::Computed(computed))) => computed.run(state)?,
         Ok(Parsed::Local(Local::Ping(None))) => Reply::Simple("PONG"),
         Ok(Parsed::Local(Local::Ping(Some(text)) | Local::Echo(text))) => Reply::Bulk(text),
         Ok(Parsed::Local(Local::Time)) => commands::time(),

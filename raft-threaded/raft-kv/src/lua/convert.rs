@@ -6,8 +6,8 @@ use bytes::Bytes;
 use mlua::{IntoLua, Lua, LuaString, Result, Table, Value};
 
 use super::{Run, exceed, spend};
-use crate::kv::resp::{Reply, ReplyType};
-use crate::kv::store::REPLY_BYTES_MAX;
+use crate::resp::{Reply, ReplyType};
+use crate::store::REPLY_BYTES_MAX;
 
 /// The maximum size of the words of a command. Lua itself limits their number to 8,000.
 const COMMAND_BYTES_MAX: usize = 16 << 20;

@@ -6,9 +6,11 @@ use mlua::{
     Error, FromLuaMulti, IntoLuaMulti, Lua, LuaString, MultiValue, Result, Table, Value, Variadic,
 };
 
-use super::{Aborted, Host, INSTRUCTIONS_PER_CHECK, MEMORY_BYTES_MAX, Run};
-use super::{abort, convert, exceed, json, msgpack, sha1, spend};
-use crate::kv::resp::{REDIS_VERSION, Reply};
+use super::{
+    Aborted, Host, INSTRUCTIONS_PER_CHECK, MEMORY_BYTES_MAX, Run, abort, convert, exceed, json,
+    msgpack, sha1, spend,
+};
+use crate::resp::{REDIS_VERSION, Reply};
 
 /// The maximum number of levels between an error and the line that caused it.
 const LEVELS_MAX: usize = 10;

@@ -19,10 +19,10 @@ use bytes::Bytes;
 use mlua::chunk::ChunkMode;
 use mlua::{Function, HookTriggers, Lua, LuaOptions, RegistryKey, StdLib, Table, Value, VmState};
 use raft_core::{Span, Time};
+use raft_threaded::os::clock;
 use rustix::time::{ClockId, clock_gettime};
 
-use crate::base::clock;
-use crate::kv::resp::Reply;
+use crate::resp::Reply;
 
 /// The beginning of the error for a script that cannot be compiled.
 pub(crate) const NOT_COMPILED: &str = "ERR Error compiling script";

@@ -1,7 +1,7 @@
 //! Results of scripts, compared with those of Redis 7, and their limits.
 
 use super::*;
-use crate::kv::resp::Protocol;
+use crate::resp::Protocol;
 
 /// A server with a few commands. `halt` ends the run, and `logged` returns the last message.
 #[derive(Default)]

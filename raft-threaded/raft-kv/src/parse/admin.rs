@@ -6,15 +6,14 @@ use raft_core::wal::Chunk;
 use raft_core::{
     ChangeRefusal, ClusterId, EntryId, MemberChange, MembershipChange, Outcome, Rejection,
 };
+use raft_threaded::front::{AdminOp, AdminOutcome, LeaderOp, LocalOp, MemberOp, Move};
+use raft_threaded::text::trimmed;
+use raft_threaded::{Joiner, MemberRole, ServerStatus};
 
 use super::Parsed;
 use super::admin_words::{Words, each_once, entry_id, node_addresses, node_id, node_ids, number};
 use super::table::is;
-use crate::base::text::trimmed;
-use crate::kv::resp::Reply;
-use crate::runtime::request::{AdminOp, AdminOutcome, LeaderOp, LocalOp, MemberOp};
-use crate::types::membership::{Joiner, MemberRole, Move};
-use crate::types::status::ServerStatus;
+use crate::resp::Reply;
 
 /// Parses `RAFT.ATTACH id host:port [id host:port …] [LEARNER] [EXPECT term.index]`.
 ///
@@ -137,14 +136,14 @@ pub(crate) fn reset(arguments: &[Bytes]) -> Result<Parsed, String> {
 /// Parses `RAFT.SNAPSHOT [READ term.index offset]`.
 pub(crate) fn snapshot(arguments: &[Bytes]) -> Result<Parsed, String> {
     let words = Words::new(arguments, &[], "RAFT.SNAPSHOT [READ term.index offset]")?;
-    let order = match words.rest {
+    let operation = match words.rest {
         [] => Some(AdminOp::Local(LocalOp::Snapshot)),
         [verb, id, offset] if is(verb, "READ") => entry_id(id)
             .zip(number(offset))
             .map(|(id, offset)| AdminOp::Local(LocalOp::ReadSnapshot(id, offset))),
         [_, ..] => None,
     };
-    order.map(Parsed::Admin).ok_or_else(|| words.wrong())
+    operation.map(Parsed::Admin).ok_or_else(|| words.wrong())
 }
 
 /// Returns the reply to `RAFT.INIT`: 1 for a new cluster, 0 if an earlier request created it.
@@ -215,8 +214,8 @@ pub(crate) fn members(status: &ServerStatus) -> Reply {
 
 #[cfg(test)]
 mod tests {
-    use crate::base::fixtures::assert_contains;
-    use crate::kv::parse::table::{check_transcript, says};
+    use crate::fixtures::assert_contains;
+    use crate::parse::table::{check_transcript, says};
 
     #[test]
     fn options_are_accepted_in_any_case_and_order() {

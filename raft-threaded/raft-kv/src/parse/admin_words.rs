@@ -5,13 +5,11 @@ use std::str::FromStr;
 
 use bytes::Bytes;
 use raft_core::{EntryId, Index, NodeId, Term};
+use raft_threaded::{
+    Force, InvalidNode, parse_member_address, parse_node_id, parse_nodes, split_list, text,
+};
 
 use super::table::{is, shown};
-use crate::base::text;
-use crate::types::address::{
-    InvalidNode, parse_member_address, parse_node_id, parse_nodes, split_list,
-};
-use crate::types::membership::Force;
 
 /// The arguments after a command's name: operands, then options in any order.
 pub(crate) struct Words<'a> {

@@ -10,11 +10,11 @@ use raft_core::replica::StateMachine;
 use raft_core::{Index, Span};
 
 use super::table::{check_transcript, parse_text};
-use super::{Parsed, Program};
-use crate::base::fixtures::entry_id;
-use crate::kv::compute::overlay::{Overlay, Rights};
-use crate::kv::resp::Reply;
-use crate::kv::store::{KvCommand, KvQuery, KvStore};
+use super::{Parsed, Routine};
+use crate::compute::overlay::{Overlay, Rights};
+use crate::fixtures::entry_id;
+use crate::resp::Reply;
+use crate::store::{KvCommand, KvQuery, KvStore};
 
 /// Returns one of a few commands on a few keys, so that they affect each other.
 fn command(kind: u8, key: u8, value: u8) -> Parsed {
@@ -44,9 +44,9 @@ fn command(kind: u8, key: u8, value: u8) -> Parsed {
 }
 
 properties! {
-    /// Programs that run one after the other, and whose writes are applied as one transaction, are as good as the
+    /// Routines that run one after the other, and whose writes are applied as one transaction, are as good as the
     /// same commands executed directly.
-    fn programs_have_the_same_effect_as_their_commands(before: Vec<(u8, u8, u8)>, programs: Vec<Vec<(u8, u8, u8)>>) -> bool {
+    fn routines_have_the_same_effect_as_their_commands(before: Vec<(u8, u8, u8)>, routines: Vec<Vec<(u8, u8, u8)>>) -> bool {
         let mut direct = KvStore::default();
         let mut store = KvStore::default();
         for (index, (kind, key, value)) in before.into_iter().enumerate() {
@@ -57,9 +57,9 @@ properties! {
         }
         let mut scratch = KvStore::default();
         let mut state = Overlay::new(&store, Span(0), &mut scratch);
-        for program in programs.into_iter().take(8) {
+        for routine in routines.into_iter().take(8) {
             state.begin(Rights::ALL);
-            for (kind, key, value) in program.into_iter().take(16) {
+            for (kind, key, value) in routine.into_iter().take(16) {
                 let (expected, found) = match command(kind, key, value) {
                     Parsed::Write(command) => {
                         (direct.apply_at(1_000, command.clone()).reply, state.execute(command))
@@ -93,14 +93,14 @@ fn says_at(agreed: u32, commands: &str) -> Reply {
     run(&mut state, commands)
 }
 
-/// Executes commands as a part of the running program; returns the last reply, or the error.
+/// Executes commands as a part of the running routine; returns the last reply, or the error.
 fn run(state: &mut Overlay<'_>, commands: &str) -> Reply {
     let mut last = Reply::Null;
     for command in commands.split("; ") {
         last = match parse_text(command) {
             Ok(Parsed::Write(command)) => state.execute(command).unwrap(),
             Ok(Parsed::Read(query)) => state.answer(&query).unwrap(),
-            Ok(Parsed::Program(Program::Computed(computed))) => computed.run(state).unwrap(),
+            Ok(Parsed::Routine(Routine::Computed(computed))) => computed.run(state).unwrap(),
             Ok(other) => panic!("{other:?} is not expected"),
             Err(error) => Reply::Error(error),
         };
@@ -206,7 +206,7 @@ fn the_time_of_an_expiry_is_returned_exactly_after_the_agreement() {
 /// Each copy added the time of its commit, so the window of a busy rate limiter never ended.
 #[test]
 fn copied_lifetimes_do_not_grow_after_the_agreement() {
-    /// Runs a program at a leader and applies it; returns the version that it needs.
+    /// Runs a routine at a leader and applies it; returns the version that it needs.
     fn commit(store: &mut KvStore, clock: Span, commands: &str) -> u32 {
         let mut scratch = KvStore::default();
         let mut state = Overlay::new(store, clock, &mut scratch);
@@ -273,7 +273,7 @@ fn only_an_exact_copy_gets_a_deadline_from_a_clock_that_may_be_behind() {
 }
 
 #[test]
-fn programs_do_not_find_overdue_keys() {
+fn routines_do_not_find_overdue_keys() {
     let mut store = KvStore::default();
     let mut scratch = KvStore::default();
     store.accept(2);

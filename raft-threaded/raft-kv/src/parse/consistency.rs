@@ -24,7 +24,7 @@ use raft_core::Consistency;
 
 use super::admin_words::number;
 use super::table::{self, is, shown};
-use super::{Local, Parsed, Program, Reads};
+use super::{Local, Parsed, Reads, Routine};
 
 /// Parses `RAFT.READS [LINEARIZABLE | LEASE | STALE [ms]]`.
 pub(crate) fn reads(arguments: &[Bytes]) -> Result<Parsed, String> {
@@ -61,10 +61,10 @@ pub(crate) fn stale(arguments: &[Bytes]) -> Result<Parsed, String> {
     }
     match table::parse(&mut arguments[1..].to_vec())? {
         Parsed::Read(query) => Ok(Parsed::StaleRead(query)),
-        Parsed::Program(program) if program.only_reads() => {
-            Ok(Parsed::Program(Program::Stale(Box::new(program))))
+        Parsed::Routine(routine) if routine.only_reads() => {
+            Ok(Parsed::Routine(Routine::Stale(Box::new(routine))))
         }
-        Parsed::Program(_) => Err(refusal("may write")),
+        Parsed::Routine(_) => Err(refusal("may write")),
         Parsed::Write(_)
         | Parsed::Session
         | Parsed::Once(..)
@@ -80,7 +80,7 @@ pub(crate) fn stale(arguments: &[Bytes]) -> Result<Parsed, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kv::parse::table::{check_transcript, parse_text, says};
+    use crate::parse::table::{check_transcript, parse_text, says};
 
     #[test]
     fn parsed_consistency_levels_print_the_same_text() {
@@ -119,7 +119,7 @@ mod tests {
     #[test]
     fn computed_commands_may_be_stale_unless_they_write() {
         let told = says("RAFT.STALE GETRANGE a 0 1");
-        let expected = "Program(Stale(Computed(GetRange";
+        let expected = "Routine(Stale(Computed(GetRange";
         assert!(told.starts_with(expected), "{told}");
         let refused = "ERR 'GETEX' may write: send it without RAFT.STALE";
         assert_eq!(says("RAFT.STALE GETEX a PERSIST"), refused);

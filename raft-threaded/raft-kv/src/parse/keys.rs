@@ -6,15 +6,15 @@ use bytes::Bytes;
 use raft_core::Span;
 
 use super::table::{is, not_an_integer, syntax, wrong_arity};
-use super::{Parsed, Program};
-use crate::kv::compute::commands::{Computed, MILLISECOND, Only, SECOND, not_decimal, unix_millis};
-use crate::kv::compute::decimal::Decimal;
-use crate::kv::store::expiry::SPAN_MAX;
-use crate::kv::store::{Expiry, KvCommand, KvQuery, parse_number};
+use super::{Parsed, Routine};
+use crate::compute::commands::{Computed, MILLISECOND, Only, SECOND, not_decimal, unix_millis};
+use crate::compute::decimal::Decimal;
+use crate::store::expiry::SPAN_MAX;
+use crate::store::{Expiry, KvCommand, KvQuery, parse_number};
 
 #[expect(clippy::unnecessary_wraps, reason = "the table's functions may fail")]
 fn computed(computed: Computed) -> Result<Parsed, String> {
-    Ok(Parsed::Program(Program::Computed(computed)))
+    Ok(Parsed::Routine(Routine::Computed(computed)))
 }
 
 fn wrong_time(command: &str) -> String {

@@ -16,5 +16,5 @@ pub(crate) mod table;
 
 pub(crate) use self::reply_limit::ReplySize;
 pub(crate) use self::request::{
-    Batch, Code, Item, Local, Parsed, Program, Reads, Script, Until, Wait,
+    Batch, Code, Item, Local, Parsed, Reads, Routine, Script, Until, Wait,
 };

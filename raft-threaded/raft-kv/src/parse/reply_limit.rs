@@ -1,9 +1,9 @@
 //! The limit on the replies of a transaction that a single node computes.
 
-use crate::kv::resp::Reply;
-use crate::kv::store::{REPLY_BYTES_MAX, replies_too_large};
+use crate::resp::Reply;
+use crate::store::{REPLY_BYTES_MAX, replies_too_large};
 
-/// The maximum number of values in the replies of a transaction, which the replica's thread has to encode.
+/// The maximum number of values in the replies of a transaction, which the driving thread has to encode.
 const VALUES_MAX: usize = 1_000_000;
 
 /// The total size of the replies so far.

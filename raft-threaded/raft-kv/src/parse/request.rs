@@ -6,13 +6,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use raft_core::replica::Serial;
 use raft_core::{Consistency, Span};
+use raft_threaded::front::AdminOp;
 
 use super::ReplySize;
 use super::table::{COMMANDS, is};
-use crate::kv::compute::commands::Computed;
-use crate::kv::resp::Reply;
-use crate::kv::store::{KvCommand, KvQuery, Step, Watched};
-use crate::runtime::request::AdminOp;
+use crate::compute::commands::Computed;
+use crate::resp::Reply;
+use crate::store::{KvCommand, KvQuery, Step, Watched};
 
 /// A parsed request.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,7 +34,7 @@ pub(crate) enum Parsed {
     /// A wait for the progress of nodes.
     Wait(Wait),
     /// A command whose writes one node computes.
-    Program(Program),
+    Routine(Routine),
     /// An administrative request.
     Admin(AdminOp),
     /// A command that this node answers alone.
@@ -43,15 +43,15 @@ pub(crate) enum Parsed {
 
 impl Parsed {
     /// Returns the request in a form that can be sent to the leader, if it is a command that the log does not know and that
-    /// may be part of a program that writes.
+    /// may be part of a routine that writes.
     pub(crate) fn with_words(self, words: &[Bytes], is_queued: bool) -> Self {
-        let is_needed = if let Self::Program(Program::Computed(computed)) = &self {
+        let is_needed = if let Self::Routine(Routine::Computed(computed)) = &self {
             is_queued || !computed.only_reads()
         } else {
             is_queued && matches!(self, Self::Read(KvQuery::Scan { .. }))
         };
         if is_needed {
-            Self::Program(Program::Command(words.to_vec()))
+            Self::Routine(Routine::Command(words.to_vec()))
         } else {
             self
         }
@@ -177,19 +177,19 @@ pub(crate) enum Until {
 
 /// A command whose reply and writes one node computes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Program {
+pub(crate) enum Routine {
     Computed(Computed),
     /// The words of a valid command that is parsed again where it runs, which may be at another node.
     Command(Vec<Bytes>),
-    /// A transaction that contains other programs.
+    /// A transaction that contains other routines.
     Batch(Batch),
-    /// A program that only reads, from the state of this node. The reply includes the age of that state.
+    /// A routine that only reads, from the state of this node. The reply includes the age of that state.
     Stale(Box<Self>),
     Script(Script),
 }
 
-impl Program {
-    /// Whether the program never writes.
+impl Routine {
+    /// Whether the routine never writes.
     pub(crate) const fn only_reads(&self) -> bool {
         match self {
             Self::Computed(computed) => computed.only_reads(),
@@ -199,27 +199,27 @@ impl Program {
         }
     }
 
-    /// Whether the program contains `SCAN` or `KEYS` outside of scripts.
+    /// Whether the routine contains `SCAN` or `KEYS` outside of scripts.
     pub(crate) fn lists_keys(&self) -> bool {
         let lists_keys =
-            |item: &Item| matches!(item, Item::Program(program) if program.lists_keys());
+            |item: &Item| matches!(item, Item::Routine(routine) if routine.lists_keys());
         match self {
             Self::Computed(computed) => matches!(computed, Computed::Keys(_)),
             Self::Command(words) => {
                 words[0].eq_ignore_ascii_case(b"SCAN") || words[0].eq_ignore_ascii_case(b"KEYS")
             }
             Self::Batch(batch) => batch.items.iter().any(lists_keys),
-            Self::Stale(program) => program.lists_keys(),
+            Self::Stale(routine) => routine.lists_keys(),
             Self::Script(_) => false,
         }
     }
 
     pub(crate) fn has_script(&self) -> bool {
-        let has_script = |item: &Item| matches!(item, Item::Program(it) if it.has_script());
+        let has_script = |item: &Item| matches!(item, Item::Routine(it) if it.has_script());
         match self {
             Self::Computed(_) | Self::Command(_) => false,
             Self::Batch(batch) => batch.items.iter().any(has_script),
-            Self::Stale(program) => program.has_script(),
+            Self::Stale(routine) => routine.has_script(),
             Self::Script(_) => true,
         }
     }
@@ -230,7 +230,7 @@ impl Program {
             Self::Computed(computed) => computed.bytes(),
             Self::Command(words) => words.iter().map(Bytes::len).sum(),
             Self::Batch(batch) => batch.bytes(),
-            Self::Stale(program) => program.bytes(),
+            Self::Stale(routine) => routine.bytes(),
             Self::Script(script) => script.bytes(),
         }
     }
@@ -338,7 +338,7 @@ impl Batch {
 pub(crate) enum Item {
     /// A command that the log knows.
     Step(Step),
-    Program(Program),
+    Routine(Routine),
     /// A command that this node answers at `EXEC`.
     Local(Local),
     /// The answer to such a command.
@@ -350,7 +350,7 @@ impl Item {
     pub(crate) const fn step(&self) -> Option<&Step> {
         match self {
             Self::Step(step) => Some(step),
-            Self::Program(_) | Self::Local(_) | Self::Known(_) => None,
+            Self::Routine(_) | Self::Local(_) | Self::Known(_) => None,
         }
     }
 
@@ -359,8 +359,8 @@ impl Item {
         match parsed {
             Parsed::Write(command) => Ok(Self::Step(Step::Write(command))),
             Parsed::Read(query) => Ok(Self::Step(Step::Read(query))),
-            Parsed::Program(program) if !matches!(program, Program::Stale(_)) => {
-                Ok(Self::Program(program))
+            Parsed::Routine(routine) if !matches!(routine, Routine::Stale(_)) => {
+                Ok(Self::Routine(routine))
             }
             Parsed::Local(
                 local @ (Local::Ping(_)
@@ -380,7 +380,7 @@ impl Item {
             Parsed::Session
             | Parsed::Once(..)
             | Parsed::StaleRead(_)
-            | Parsed::Program(_)
+            | Parsed::Routine(_)
             | Parsed::Watch(_)
             | Parsed::Exec
             | Parsed::Wait(_)
@@ -394,7 +394,7 @@ impl Item {
         size_of::<Self>()
             + match self {
                 Self::Step(step) => step.encode().len(),
-                Self::Program(program) => program.bytes(),
+                Self::Routine(routine) => routine.bytes(),
                 Self::Local(local) => local.bytes(),
                 Self::Known(_) => 0,
             }
@@ -404,7 +404,7 @@ impl Item {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kv::store::REPLY_BYTES_MAX;
+    use crate::store::REPLY_BYTES_MAX;
 
     /// Regression: a transaction of `CLIENT LIST` could take any amount of memory.
     #[test]

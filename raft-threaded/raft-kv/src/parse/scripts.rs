@@ -3,8 +3,8 @@
 use bytes::Bytes;
 
 use super::table::{is, not_an_integer, shown, wrong_arity};
-use super::{Code, Parsed, Program, Script};
-use crate::kv::store::parse_number;
+use super::{Code, Parsed, Routine, Script};
+use crate::store::parse_number;
 
 /// Parses `EVAL`, `EVALSHA`, `EVAL_RO` and `EVALSHA_RO`.
 pub(super) fn eval(arguments: &[Bytes]) -> Result<Parsed, String> {
@@ -25,7 +25,7 @@ pub(super) fn eval(arguments: &[Bytes]) -> Result<Parsed, String> {
         arguments: rest.to_vec(),
         may_write: !name.ends_with(b"_RO"),
     };
-    Ok(Parsed::Program(Program::Script(script)))
+    Ok(Parsed::Routine(Routine::Script(script)))
 }
 
 /// Parses `SCRIPT LOAD`, `SCRIPT EXISTS` and `SCRIPT FLUSH`.
@@ -45,7 +45,7 @@ pub(super) fn manage(arguments: &[Bytes]) -> Result<Parsed, String> {
         }
         [] => return Err(wrong_arity("script")),
     };
-    Ok(Parsed::Program(Program::Script(script)))
+    Ok(Parsed::Routine(Routine::Script(script)))
 }
 
 /// Reads the line that may name the language and the options of a script (`#!lua flags=no-writes`); returns whether the

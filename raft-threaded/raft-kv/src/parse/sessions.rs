@@ -19,7 +19,7 @@ use raft_core::replica::{SESSION_WINDOW, Sequence, Serial, SessionId};
 use super::Parsed;
 use super::admin_words::{entry_id, number};
 use super::table::{self, is, shown, wrong_arity};
-use crate::kv::store::KvCommand;
+use crate::store::KvCommand;
 
 /// Parses `RAFT.ONCE session sequence [LOWEST lowest] command [argument …]`.
 pub(crate) fn once(arguments: &[Bytes]) -> Result<Parsed, String> {
@@ -87,10 +87,10 @@ fn write(words: &[Bytes]) -> Result<KvCommand, String> {
     match table::parse(&mut words.to_vec())? {
         Parsed::Write(command) => Ok(command),
         // A repetition would be computed again, with another result.
-        Parsed::Program(program) if !program.only_reads() => Err(refusal(
+        Parsed::Routine(routine) if !routine.only_reads() => Err(refusal(
             "is computed from the state of one node, and cannot be repeated",
         )),
-        Parsed::Read(_) | Parsed::StaleRead(_) | Parsed::Program(_) => {
+        Parsed::Read(_) | Parsed::StaleRead(_) | Parsed::Routine(_) => {
             Err(refusal("only reads and can be repeated"))
         }
         Parsed::Session
@@ -105,7 +105,7 @@ fn write(words: &[Bytes]) -> Result<KvCommand, String> {
 
 #[cfg(test)]
 mod tests {
-    use crate::kv::parse::table::{check_transcript, says};
+    use crate::parse::table::{check_transcript, says};
 
     #[test]
     fn lowest_defaults_to_the_sequence_of_the_command() {

@@ -5,14 +5,14 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 use raft_core::Span;
+use raft_threaded::front::{AdminOp, LeaderOp, LocalOp};
 
 use super::admin_words::number;
 use super::{
-    Local, Parsed, Program, Reads, Until, Wait, admin, consistency, keys, scripts, sessions,
+    Local, Parsed, Reads, Routine, Until, Wait, admin, consistency, keys, scripts, sessions,
 };
-use crate::kv::compute::commands::{Computed, MILLISECOND, SECOND, put};
-use crate::kv::store::{COMMANDS_VERSION, Condition, Expiry, KvCommand, KvQuery, parse_number};
-use crate::runtime::request::{AdminOp, LeaderOp, LocalOp};
+use crate::compute::commands::{Computed, MILLISECOND, SECOND, put};
+use crate::store::{COMMANDS_VERSION, Condition, Expiry, KvCommand, KvQuery, parse_number};
 
 /// The description of a command, as `COMMAND` returns it.
 #[derive(Clone, Copy, Debug)]
@@ -408,7 +408,7 @@ fn set(arguments: &mut [Bytes]) -> Result<Parsed, String> {
     };
     if let Some(time_of_day) = time_of_day {
         let set = Computed::Set(command, time_of_day);
-        return Ok(Parsed::Program(Program::Computed(set)));
+        return Ok(Parsed::Routine(Routine::Computed(set)));
     }
     write(command)
 }

@@ -6,21 +6,20 @@ use mio::Token;
 use raft_core::record::Kind;
 use raft_core::replica::{Replica, Serial, Stale, StateMachine};
 use raft_core::{Consistency, EntryId, Time};
+use raft_threaded::ClientError;
+use raft_threaded::front::{AdminOp, Answer, LocalOp, Request};
 use tracing::info;
 
 use super::commands::consistency;
 use super::connection::access::Database;
+use super::connection::place::Place;
 use super::connection::transaction::unshared;
 use super::connection::{Connection, Slot, Waiting, logged_reads};
 use super::errors::{explain_in_session, refuse, session_reply, too_long};
 use super::notes::Subject;
-use super::reserve::Place;
-use crate::kv::parse::table;
-use crate::kv::parse::{Local, Parsed, Reads, admin};
-use crate::kv::resp::{Reply, Request as Words};
-use crate::kv::store::{KvCommand, KvQuery, KvReply, KvStore, Step};
-use crate::runtime::request::{AdminOp, Answer, LocalOp, Request};
-use crate::types::error::ClientError;
+use crate::parse::{Local, Parsed, Reads, admin, table};
+use crate::resp::{Reply, Request as Words};
+use crate::store::{KvCommand, KvQuery, KvReply, KvStore, Step};
 
 /// The origin of a request.
 #[derive(Clone, Copy, Debug)]
@@ -35,7 +34,7 @@ pub(super) struct Asked {
 pub(super) enum About {
     Nothing,
     /// An administrative request other than those below.
-    Order,
+    Admin,
     /// A command in a session, with its digest.
     Session(Serial, u32),
     /// An administrative request that expects this configuration.
@@ -55,7 +54,7 @@ pub(super) enum About {
 impl About {
     pub(super) const fn subject(self) -> Subject {
         match self {
-            Self::Order | Self::Expecting(_) | Self::Init | Self::Agreement => Subject::Order,
+            Self::Admin | Self::Expecting(_) | Self::Init | Self::Agreement => Subject::Admin,
             Self::Nothing
             | Self::Session(..)
             | Self::Watched
@@ -146,7 +145,7 @@ pub(crate) fn next(
             let parsed = spec.and_then(|spec| match spec.parse(&mut arguments) {
                 // As in Redis, the other commands are executed, and `EXEC` returns the error.
                 Err(error) if is_queued => Ok(Parsed::Local(Local::Invalid(error))),
-                Ok(parsed @ (Parsed::Program(_) | Parsed::Read(KvQuery::Scan { .. }))) => {
+                Ok(parsed @ (Parsed::Routine(_) | Parsed::Read(KvQuery::Scan { .. }))) => {
                     Ok(parsed.with_words(&arguments, is_queued))
                 }
                 parsed => parsed,
@@ -252,18 +251,20 @@ fn request(
             Reads::Stale(age_max) => (About::Stale(age_max), Request::QueryStale(query)),
         },
         Parsed::StaleRead(query) => (About::StaleTold, Request::QueryStale(query)),
-        Parsed::Admin(order) => {
+        Parsed::Admin(operation) => {
             // The log of the node has its start and its end.
             connection.exempt_from_slowlog();
-            let about = match &order {
+            let about = match &operation {
                 AdminOp::Local(LocalOp::Init { .. }) => About::Init,
-                AdminOp::Members(order) => order.expected().map_or(About::Order, About::Expecting),
+                AdminOp::Members(operation) => {
+                    operation.expected().map_or(About::Admin, About::Expecting)
+                }
                 AdminOp::AgreeVersion(_) => About::Agreement,
-                AdminOp::Leader(_) | AdminOp::Local(_) => About::Order,
+                AdminOp::Leader(_) | AdminOp::Local(_) => About::Admin,
             };
-            (about, Request::Admin(order))
+            (about, Request::Admin(operation))
         }
-        Parsed::Local(_) | Parsed::Wait(_) | Parsed::Program(_) => {
+        Parsed::Local(_) | Parsed::Wait(_) | Parsed::Routine(_) => {
             unreachable!("the replica does not receive local commands")
         }
     })

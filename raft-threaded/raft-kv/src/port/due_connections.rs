@@ -4,10 +4,10 @@ use std::collections::VecDeque;
 
 use mio::Token;
 use raft_core::Time;
-use raft_core::remote::internal::Budget;
+use raft_threaded::net::Budget;
 
 use super::connection::Connection;
-use super::reserve::Place;
+use super::connection::place::Place;
 
 /// Connections with pending work; some of them may be closed.
 #[derive(Debug)]

@@ -2,11 +2,11 @@
 
 use raft_core::replica::{RequestError, Serial};
 use raft_core::{ChangeRefusal, IdentityRefusal, Rejection, TransferRefusal};
+use raft_threaded::ClientError;
+use raft_threaded::os::recent_disk_limit;
 
-use crate::base::disk_limit::DiskLimit;
-use crate::kv::resp::Reply;
-use crate::kv::store::{KvReply, VALUE_BYTES_MAX};
-use crate::types::error::ClientError;
+use crate::resp::Reply;
+use crate::store::{KvReply, VALUE_BYTES_MAX};
 
 /// Returns the error for a value that exceeds `limit`, or for the arguments of a command.
 pub(super) fn too_long(bytes: u64, limit: u64) -> Reply {
@@ -87,11 +87,10 @@ fn explain(error: &RequestError) -> String {
         | RequestError::WindowFull { .. } => "ERR",
     };
     // A port does not know its data folder, and `raft-kv` has one in each process.
-    let any_folder = std::path::Path::new("");
     if matches!(
         error,
         RequestError::Rejected(Rejection::StorageFull | Rejection::OwnStorageFull)
-    ) && let Some(limit) = DiskLimit::recent(any_folder)
+    ) && let Some(limit) = recent_disk_limit()
     {
         return format!("{FULL_DISK} the node that received the request is full: {limit}");
     }
@@ -195,8 +194,8 @@ mod tests {
     use raft_core::{NodeId, Quota};
 
     use super::*;
-    use crate::kv::parse::admin_words::entry_id;
-    use crate::types::membership::MoveError;
+    use crate::parse::admin_words::entry_id;
+    use raft_threaded::MoveError;
 
     #[test]
     fn force_is_offered_only_if_the_node_is_silent() {

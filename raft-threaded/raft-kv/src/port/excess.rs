@@ -4,19 +4,19 @@
 //! that, so it ends the largest connection as soon as a large one grows.
 //!
 //! Invariant: while the process has enough memory, only buffers can make a client fail. Releases
-//! accept any amount of transactions, programs and names beside them, with the same budget.
+//! accept any amount of transactions, routines and names beside them, with the same budget.
 
 use mio::{Registry, Token};
 use raft_core::Time;
 use raft_core::record::Kind;
-use raft_core::remote::internal::{Excess, Use};
+use raft_threaded::front::Advised;
+use raft_threaded::net::{Excess, Use};
+use raft_threaded::os::memory::memory_limit_bytes;
 use tracing::warn;
 
 use super::RespFront;
 use super::connection::{Connection, shared_bytes};
-use crate::base::advice::Advised;
-use crate::base::process::memory_limit_bytes;
-use crate::kv::resp::Reply;
+use crate::resp::Reply;
 
 /// The memory of a connection, or of a reply, below which it is never ended at once.
 const LARGE_BYTES: usize = 256 << 10;
@@ -44,10 +44,10 @@ fn cut(connection: &mut Connection, excess: Excess, now: Time) {
 impl RespFront {
     /// Ends the connections of clients that do not read, or that occupy too much memory.
     pub(super) fn end_excessive(&mut self, registry: &Registry) {
-        let now = self.due.now;
+        let now = self.clients.due.now;
         // A connection with new replies is not counted until the next round.
-        for connection in self.connections.values_mut() {
-            self.due.count(connection);
+        for connection in self.clients.connections.values_mut() {
+            self.clients.due.count(connection);
         }
         let over = if self.is_short_of_memory() {
             self.over_by_all_memory(now)
@@ -58,8 +58,8 @@ impl RespFront {
         let mut ended = 0;
         for (token, excess) in over {
             if excess == Excess::Farewell {
-                self.end(token, registry);
-            } else if let Some(connection) = self.connections.get_mut(&token) {
+                self.clients.end(token, registry);
+            } else if let Some(connection) = self.clients.connections.get_mut(&token) {
                 first.get_or_insert((connection.from, connection.bytes(), excess));
                 ended += 1;
                 cut(connection, excess, now);
@@ -70,53 +70,57 @@ impl RespFront {
             let excess = excess.describe(Advised::ClientMemory);
             warn!(%client, bytes, ended, "ending clients' connections: {excess}");
         }
-        for (token, connection) in &mut self.connections {
+        for (token, connection) in &mut self.clients.connections {
             if connection.needs_watch() {
                 // Its share may have grown.
-                self.due.note(*token, connection);
+                self.clients.due.note(*token, connection);
             }
         }
     }
 
     /// Returns the connections to end in a process that has enough memory.
     fn over_by_buffers(&mut self, now: Time) -> Vec<(Token, Excess)> {
-        let uses = self.connections.iter().map(|(token, connection)| {
+        let uses = self.clients.connections.iter().map(|(token, connection)| {
             let used = Use {
                 bytes: connection.buffer_bytes(),
                 ..connection.usage(now)
             };
             (*token, used)
         });
-        self.due.buffers.over(now, &uses.collect::<Vec<_>>())
+        self.clients
+            .due
+            .buffers
+            .over(now, &uses.collect::<Vec<_>>())
     }
 
     /// Returns the connections to end in a process that is short of memory.
     fn over_by_all_memory(&mut self, now: Time) -> Vec<(Token, Excess)> {
-        let uses = self.connections.iter();
+        let uses = self.clients.connections.iter();
         let uses = uses.map(|(token, connection)| (*token, connection.usage(now)));
         // Commands that wait for the cluster end by themselves, so no idle client has to make room for them.
         let waiting = self
+            .clients
             .connections
             .values()
             .map(Connection::waiting_bytes)
             .sum();
-        self.due.budget.release(waiting);
-        let over = self.due.budget.over(now, &uses.collect::<Vec<_>>());
+        self.clients.due.budget.release(waiting);
+        let over = self.clients.due.budget.over(now, &uses.collect::<Vec<_>>());
         // This also schedules the next check while the budget is exceeded.
-        self.due.budget.count(&mut 0, waiting, false, now);
+        self.clients.due.budget.count(&mut 0, waiting, false, now);
         over
     }
 
     /// Whether the clients exceed their budget, and the process has no memory for that.
     pub(super) fn is_short_of_memory(&self) -> bool {
-        let [used, budget] = self.due.budget.in_use();
+        let [used, budget] = self.clients.due.budget.in_use();
         used > budget && !self.has_memory_for(used) && !self.has_memory_for(self.unshared_bytes())
     }
 
     /// Returns the memory of the clients without the values that their replies share. Those are
     /// resident already, and only once, however many clients read them.
     fn unshared_bytes(&self) -> u64 {
-        let connections = self.connections.values();
+        let connections = self.clients.connections.values();
         connections
             .map(|connection| connection.unshared_bytes() as u64)
             .sum()
@@ -127,12 +131,12 @@ impl RespFront {
         client_bytes <= self.ceiling_bytes && !self.quota.lacks_memory(client_bytes)
     }
 
-    /// Raises the limit of the waiting programs if they have reached it, and memory allows it.
-    pub(super) fn make_room_for_programs(&mut self) {
-        if let Some(bytes) = self.programs.admission.next_limit()
+    /// Raises the limit of the waiting routines if they have reached it, and memory allows it.
+    pub(super) fn make_room_for_routines(&mut self) {
+        if let Some(bytes) = self.routines.admission.next_limit()
             && self.has_memory_for(bytes as u64)
         {
-            self.programs.admission.extend();
+            self.routines.admission.extend();
         }
     }
 
@@ -156,9 +160,13 @@ impl RespFront {
     /// those of others do not count.
     pub(super) fn largest(&self, growing: Token, further_bytes: u64) -> Option<Token> {
         // A connection that is being ended gets no further replies.
-        let own = self.connections.get(&growing).filter(|own| !own.is_cut())?;
+        let own = self
+            .clients
+            .connections
+            .get(&growing)
+            .filter(|own| !own.is_cut())?;
         let own_bytes = own.bytes() as u64 + further_bytes;
-        let inputs = self.connections.iter();
+        let inputs = self.clients.connections.iter();
         let inputs = inputs.map(|(token, connection)| {
             let (input, _) = connection.buffered();
             ((input + connection.name.len()) as u64, *token)
@@ -169,7 +177,7 @@ impl RespFront {
 
     #[cold]
     fn end_if_short(&mut self, token: Token, further_bytes: u64, shared: u64) {
-        let [used, budget] = self.due.budget.in_use();
+        let [used, budget] = self.clients.due.budget.in_use();
         // The buffer for a large argument is reserved before that arrives, so it may not be resident yet.
         let wanted = used + further_bytes;
         if wanted > budget
@@ -177,15 +185,19 @@ impl RespFront {
             && self.quota.lacks_memory(wanted)
             && self.quota.lacks_memory(self.unshared_bytes() + further_bytes - shared)
             && let Some(token) = self.largest(token, further_bytes)
-            && let Some(connection) = self.connections.get_mut(&token)
+            && let Some(connection) = self.clients.connections.get_mut(&token)
             && !connection.is_cut()
         {
-            cut(connection, Excess::Memory, self.due.now);
+            cut(connection, Excess::Memory, self.clients.due.now);
             let why = Excess::Memory.describe(Advised::ClientMemory);
-            if self.refusals.allows(None, why.clone(), self.due.now) {
+            if self
+                .clients
+                .refusals
+                .allows(None, why.clone(), self.clients.due.now)
+            {
                 warn!(client = %connection.from, "ending clients' connections: {why}");
             }
-            self.due.note(token, connection);
+            self.clients.due.note(token, connection);
         }
     }
 }

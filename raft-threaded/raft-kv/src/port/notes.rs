@@ -1,4 +1,4 @@
-//! Notes for the history of the node: the errors that clients receive, and the orders among their commands.
+//! Notes for the history of the node: the errors that clients receive, and the removals of all keys.
 //!
 //! Invariant: no note contains data of a client.
 
@@ -56,11 +56,11 @@ const CODES: [(&str, Kind, &str); 11] = [
 pub(super) enum Subject {
     /// A request to the replica, whose errors have the words of this node.
     Request,
-    /// An administrative request, whose failure the history notes as that of an order.
-    Order,
+    /// An administrative request, whose failure the server notes itself.
+    Admin,
     /// A script that has run. It can return any error, so its errors make no outage.
     Script,
-    /// Another program, or a command that the port answers. Its errors may quote the client.
+    /// Another routine, or a command that the port answers. Its errors may quote the client.
     #[default]
     Other,
 }
@@ -74,7 +74,7 @@ pub(super) fn of_error(error: &str, subject: Subject) -> Option<Event> {
     let first_word = error.split(' ').next()?;
     let (code, kind, meaning) = CODES.iter().find(|(code, ..)| *code == first_word)?;
     let text = match subject {
-        Subject::Order => return None,
+        Subject::Admin => return None,
         Subject::Script => return Some((Kind::Refused, format!("{code}, in reply to a script"))),
         // These name an age or a session, so that no two would count as repetitions.
         Subject::Request if *kind == Kind::Failed && *code != "STALE" => {
@@ -135,7 +135,7 @@ mod tests {
             text(unknown, Subject::Request).unwrap(),
             "UNKNOWN no answer came"
         );
-        assert_eq!(text(unknown, Subject::Order), None);
+        assert_eq!(text(unknown, Subject::Admin), None);
         assert_eq!(
             text("OOM card 4111", Subject::Other).unwrap(),
             "OOM the data has reached its quota or the memory limit"

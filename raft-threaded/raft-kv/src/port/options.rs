@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use super::limits;
-use crate::base::process::memory_limit_bytes;
-use crate::kv::execute::Scripts;
+use raft_threaded::os::memory::memory_limit_bytes;
 
-/// Limits for clients, besides [`KvOptions::clients_max`](crate::kv::KvOptions::clients_max).
+use super::limits;
+use crate::execute::Scripts;
+
+/// Limits for clients, besides [`KvOptions::clients_max`](crate::KvOptions::clients_max).
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct ClientLimits {

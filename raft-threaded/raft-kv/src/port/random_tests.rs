@@ -15,18 +15,19 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
 use mio::net::TcpStream;
-use mio::{Events, Poll};
+use mio::{Events, Interest, Poll, Token};
 use quickcheck::{Arbitrary, Gen};
 use raft_core::replica::{RequestError, SessionId, Stale};
 use raft_core::{Configuration, EntryId, Options, Rejection, Restored};
+use raft_threaded::front::TOKEN_MAX;
 use socket2::SockRef;
 
-use super::tests::{Issued, serve};
+use super::tests::{Issued, listen, serve};
 use super::*;
-use crate::base::fixtures::{identity_with, listener};
-use crate::base::sizes::sized;
-use crate::kv::resp::{ReplyError, read_reply, write_request};
-use crate::kv::store::{KvCommand, KvQuery, Step};
+use crate::fixtures::identity_with;
+use crate::resp::{ReplyError, read_reply, write_request};
+use crate::sizes::sized;
+use crate::store::{KvCommand, KvQuery, Step};
 
 /// The time without any event after which a test fails. Otherwise, something always happens at once.
 const SILENCE: Duration = Duration::from_secs(20);
@@ -58,7 +59,6 @@ struct Client {
 struct World {
     random: Gen,
     poll: Poll,
-    wakeup: Arc<Wakeup>,
     front: RespFront,
     ids: RequestIds,
     replica: Replica<KvStore>,
@@ -225,10 +225,10 @@ impl Client {
 impl World {
     fn new(seed: u64) -> Self {
         let mut random = Gen::from_size_and_seed(100, seed);
-        let (listener, address) = listener();
-        listener.set_nonblocking(true).unwrap();
+        let listener = listen();
+        let address = listener.local_addr().unwrap();
         // Accepted sockets have the buffers of their listener.
-        SockRef::from(&listener)
+        SockRef::from(&*listener)
             .set_send_buffer_size(SOCKET_BYTES)
             .unwrap();
         let limits = ClientLimits {
@@ -237,18 +237,17 @@ impl World {
             slow: Duration::ZERO,
             ..ClientLimits::default()
         };
-        let listener = Listener::from(listener);
-        let (front, poll, wakeup) = serve(listener, Access::default(), CLIENTS, &limits);
+        let (front, poll) = serve(listener, Access::default(), CLIENTS, &limits);
         let identity = identity_with(1, 1, 1);
         let restored = Restored::new(identity, Configuration::of_voters([identity.member]));
         let replica = Replica::new(Time(1), Options::default(), restored, KvStore::default(), 0);
         let clients = 0..CLIENTS;
-        let clients = clients.map(|client| Client::connect(address, &poll, Token(client)));
+        let clients =
+            clients.map(|client| Client::connect(address, &poll, Token(TOKEN_MAX + 2 + client)));
         Self {
             clients: clients.collect(),
             random,
             poll,
-            wakeup,
             front,
             ids: RequestIds::default(),
             replica: replica.unwrap(),
@@ -274,7 +273,7 @@ impl World {
             0..8 => client.send(&format!("GET {key}"), key, true),
             8..16 => {
                 let value = "x".repeat([1, 100, 20_000][length]);
-                // Among programs, the port computes the reply itself, and finds no previous value.
+                // Among routines, the port computes the reply itself, and finds no previous value.
                 client.send(&format!("SET {key} {value} GET"), key, true);
             }
             16 => client.send(&format!("INCRBYFLOAT {key} {number}"), &number, true),
@@ -359,11 +358,11 @@ impl World {
     }
 
     /// Waits for events; returns whether there were any.
-    fn poll(&mut self, patience: Duration) -> bool {
+    fn poll(&mut self, timeout: Duration) -> bool {
         let mut events = Events::with_capacity(64);
-        self.poll.poll(&mut events, Some(patience)).unwrap();
+        self.poll.poll(&mut events, Some(timeout)).unwrap();
         for event in &events {
-            if event.token().0 >= FRONT_TOKENS {
+            if event.token().0 <= TOKEN_MAX {
                 self.front.on_ready(event, self.poll.registry());
             }
         }
@@ -372,7 +371,6 @@ impl World {
 
     /// Does what a round of the server does, and answers some requests.
     fn turn(&mut self) {
-        self.wakeup.clear();
         for _ in 0..=self.below(2) {
             let status = || unreachable!("no command here requests the status");
             self.front
@@ -384,9 +382,9 @@ impl World {
             }
         }
         self.front
-            .settled(&self.replica, &mut programs::tests::Network::default());
+            .settled(&self.replica, &mut routines::tests::Network::default());
         // No check that is due after a while may hide that a connection was forgotten.
-        self.front.due.budget.is_due(Time(u64::MAX));
+        self.front.clients.due.budget.is_due(Time(u64::MAX));
         self.front.flush(self.poll.registry());
     }
 
@@ -420,9 +418,9 @@ impl World {
             {
                 continue;
             }
-            if self.wakeup.sleep() && !self.poll(SILENCE) {
+            if !self.poll(SILENCE) {
                 let waiting: Vec<_> = self.clients.iter().map(Client::awaits).collect();
-                let connections: Vec<_> = self.front.connections.values().collect();
+                let connections: Vec<_> = self.front.clients.connections.values().collect();
                 panic!("no turn for {waiting:?}: {connections:#?}");
             }
         }

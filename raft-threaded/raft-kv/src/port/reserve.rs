@@ -7,15 +7,13 @@
 
 use mio::{Registry, Token};
 use raft_core::{Span, Time};
+use raft_threaded::os::clock;
 
+use super::FULL;
+use super::clients::Clients;
 use super::connection::Connection;
-use super::{FULL, RespFront};
-use crate::base::clock;
-use crate::kv::parse::Local::{Auth, Client, Hello, Quit, RaftCluster, RaftMembers, RaftStatus};
-use crate::kv::parse::Parsed;
-use crate::kv::parse::table::is;
-use crate::kv::resp::Reply;
-use crate::kv::store::KvQuery;
+use super::connection::place::Place;
+use crate::resp::Reply;
 
 const RESERVED: usize = 32;
 /// The time in which a new connection is not evicted although it has sent nothing, and between two looks at the reserve.
@@ -27,45 +25,9 @@ const STRANGER_TIMEOUT: Span = Span::from_millis(2_000);
 /// The time after which an operator's idle connection is closed.
 const OPERATOR_TIMEOUT: Span = Span::from_millis(10_000);
 
-/// The kind of place that a connection occupies.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Place {
-    Regular,
-    /// A reserved place, since this time. The connection has sent no operator's command yet.
-    Stranger(Time),
-    Operator,
-}
-
-impl Place {
-    /// Returns the place of a connection after a command; none if the command needs a regular place.
-    pub(super) fn after(self, parsed: &Parsed) -> Option<Self> {
-        let is_operators = if let Parsed::Local(Client(words)) = parsed {
-            (words.first()).is_some_and(|word| is(word, "LIST") || is(word, "KILL"))
-        } else if let Parsed::Read(KvQuery::Exists(keys)) = parsed {
-            // `raft-kv` asks for the empty key to find out whether a node is up to date.
-            *keys == [""]
-        } else {
-            matches!(
-                parsed,
-                Parsed::Admin(_) | Parsed::Local(RaftStatus | RaftMembers)
-            )
-        };
-        // Libraries begin each connection with these.
-        let is_greeting = matches!(
-            parsed,
-            Parsed::Local(Auth(_) | Hello(_) | Client(_) | Quit | RaftCluster)
-        );
-        match self {
-            Self::Regular => Some(self),
-            Self::Stranger(_) | Self::Operator if is_operators => Some(Self::Operator),
-            Self::Stranger(_) | Self::Operator => is_greeting.then_some(self),
-        }
-    }
-}
-
-impl RespFront {
+impl Clients {
     /// Returns the number of connections in regular places.
-    pub(super) fn clients(&self) -> usize {
+    pub(super) fn count(&self) -> usize {
         self.connections.len() - self.reserve.len()
     }
 
@@ -76,7 +38,7 @@ impl RespFront {
     /// Returns the connection to evict if the reserve is full, and from when that is allowed.
     fn next_evicted(&self) -> Option<(Token, Time)> {
         let ranked = self.reserved().map(|(token, connection)| {
-            let is_silent = connection.last_command.is_empty() && !self.security.encrypts_clients();
+            let is_silent = connection.last_command.is_empty() && !self.acceptor.encrypts();
             match connection.place {
                 Place::Stranger(since) if is_silent => (false, since + SILENT_GRACE, token),
                 Place::Stranger(since) => (false, since + GRACE, token),
@@ -90,12 +52,12 @@ impl RespFront {
     /// Whether a new client has to wait, because it would evict a connection that may still turn out to be an operator's.
     pub(super) fn is_crowded(&self) -> bool {
         let is_early = |(_, from)| clock::now() < from;
-        self.clients() >= self.clients_max && self.next_evicted().is_some_and(is_early)
+        self.count() >= self.count_max && self.next_evicted().is_some_and(is_early)
     }
 
     /// Returns the place for a new connection, for which it may end another one.
     pub(super) fn make_room(&mut self, registry: &Registry) -> Place {
-        if self.clients() < self.clients_max {
+        if self.count() < self.count_max {
             return Place::Regular;
         }
         if let Some(oldest) = self.unauthenticated() {

@@ -5,24 +5,27 @@
 use raft_core::{ClusterId, Span, Time};
 use tracing::info;
 
-use super::RespFront;
+use super::clients::Clients;
 use super::connection::Waiting;
 
 const CHECK_INTERVAL: Span = Span::from_millis(1_000);
 
-/// The latest check of the passwords of all connections.
+/// What the connections were last checked against.
 #[derive(Debug, Default)]
-pub(super) struct PasswordCheck {
+pub(super) struct Revocation {
+    /// The time of the next check of the passwords.
     next_at: Time,
-    /// The number of changes of the password file until then.
+    /// The number of changes of the password file until the last one.
     changes: u64,
+    /// The node's cluster, as of the last round.
+    pub(super) cluster: ClusterId,
 }
 
-impl RespFront {
+impl Clients {
     /// Returns when the passwords are checked next, if any connection may have one.
     pub(super) fn next_password_check(&self) -> Option<Time> {
         let is_needed = self.access.password.is_some() && !self.connections.is_empty();
-        is_needed.then_some(self.password_check.next_at)
+        is_needed.then_some(self.revocation.next_at)
     }
 
     /// Closes the connections whose password is no longer valid, if the check is due. They get no
@@ -31,7 +34,7 @@ impl RespFront {
         let Some(password) = &self.access.password else {
             return;
         };
-        let check = &mut self.password_check;
+        let check = &mut self.revocation;
         if self.due.now < check.next_at {
             return;
         }
@@ -56,9 +59,9 @@ impl RespFront {
     }
 
     /// Closes the connections if the node has left its cluster by `solo`, so that no client changes
-    /// its cluster unnoticed. Those that wait for an order stay, because one has asked for it.
+    /// its cluster unnoticed. Those that wait for an administrative request stay, because one has asked for it.
     pub(super) fn note_cluster(&mut self, cluster: ClusterId) {
-        let former = core::mem::replace(&mut self.cluster, cluster);
+        let former = core::mem::replace(&mut self.revocation.cluster, cluster);
         if former == cluster || former == ClusterId::NONE {
             return;
         }

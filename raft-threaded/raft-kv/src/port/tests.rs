@@ -1,19 +1,23 @@
 //! Tests of the RESP server over real sockets, without a replica.
 
 use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpStream};
+use std::net::{Ipv4Addr, Shutdown, TcpStream};
+use std::sync::Arc;
+use std::task::Wake;
 use std::time::Duration;
 
-use mio::{Events, Poll};
+use mio::{Events, Interest, Poll, Token};
 use raft_core::replica::{RequestError, Stale};
 use raft_core::{Consistency, Rejection};
+use raft_threaded::Password;
+use raft_threaded::front::TOKEN_MAX;
+use raft_threaded::net::Endpoint;
 
+use super::turn_budget::TurnBudget;
 use super::*;
-use crate::base::fixtures::{assert_contains, assert_matches};
-use crate::kv::execute::Scripts;
-use crate::kv::store::{KvCommand, KvQuery, Step};
-use crate::net::listener::listen;
-use crate::net::password::Password;
+use crate::execute::Scripts;
+use crate::fixtures::{assert_contains, assert_matches};
+use crate::store::{KvCommand, KvQuery, Step};
 
 /// The time limit after which a test fails; no result depends on it.
 pub(super) const TEST_TIMEOUT: Duration = Duration::from_secs(60);
@@ -42,21 +46,41 @@ pub(super) fn serve(
     access: Access,
     clients_max: usize,
     limits: &ClientLimits,
-) -> (RespFront, Poll, Arc<Wakeup>) {
-    let timeout = span(TEST_TIMEOUT * 100);
+) -> (RespFront, Poll) {
+    let timeout = Span::from(TEST_TIMEOUT * 100);
     let limits = ClientLimits {
         scripts: Scripts::Thread,
         ..limits.clone()
     };
     let mut front = RespFront::new(listener, access, clients_max, &limits, (timeout, 0));
-    front.leader_wait_until = None;
+    front.listening.leader_wait_until = None;
     front.timekeeper = None;
     front.quota.measure_at = Time(u64::MAX);
     let poll = Poll::new().unwrap();
-    // The tokens below it are for clients.
-    let wakeup = Wakeup::new(poll.registry(), Token(clients_max)).unwrap();
-    front.register(poll.registry(), &wakeup).unwrap();
-    (front, poll, wakeup)
+    // The tokens above it are for the sockets of clients.
+    let waker = waker(&poll, Token(TOKEN_MAX + 1));
+    let acceptor = Acceptor::without_tls();
+    front.start(poll.registry(), acceptor, &waker).unwrap();
+    (front, poll)
+}
+
+/// Returns a waker that ends the next or the present wait of a poller.
+pub(super) fn waker(poll: &Poll, token: Token) -> Waker {
+    struct OfPoller(mio::Waker);
+
+    impl Wake for OfPoller {
+        fn wake(self: Arc<Self>) {
+            self.0.wake().unwrap();
+        }
+    }
+
+    Arc::new(OfPoller(mio::Waker::new(poll.registry(), token).unwrap())).into()
+}
+
+/// Returns a listener on this machine.
+pub(super) fn listen() -> Listener {
+    let any_port = (Ipv4Addr::LOCALHOST, 0).into();
+    Endpoint::new(any_port).listen().unwrap()
 }
 
 impl TestPort {
@@ -65,15 +89,14 @@ impl TestPort {
     }
 
     fn with_access(access: Access) -> Self {
-        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-        let listener = listen(address, "clients").unwrap();
+        let listener = listen();
         let address = listener.local_addr().unwrap();
         let limits = ClientLimits {
             memory_bytes_max: MEMORY,
             slow: Duration::from_millis(100),
             ..ClientLimits::default()
         };
-        let (front, poll, _) = serve(listener, access, 2, &limits);
+        let (front, poll) = serve(listener, access, 2, &limits);
         let client = TcpStream::connect(address).unwrap();
         client.set_read_timeout(Some(TEST_TIMEOUT)).unwrap();
         Self {
@@ -104,12 +127,12 @@ impl TestPort {
     fn take_requests(&mut self) -> Vec<Issued> {
         let mut requests = Vec::new();
         loop {
-            self.front.intake = TurnBudget::default();
-            self.front.reserve_intake = TurnBudget::default();
+            self.front.intake.spent = TurnBudget::default();
+            self.front.intake.spent_on_reserve = TurnBudget::default();
             self.front
                 .take_requests(&mut self.ids, None, &no_status, &mut requests);
             // On a busy machine, any command can use up the time.
-            if !self.front.intake.is_overtime() {
+            if !self.front.intake.spent.is_overtime() {
                 return requests;
             }
         }
@@ -124,18 +147,24 @@ impl TestPort {
         let mut client = mio::net::TcpStream::from_std(client);
         let registry = self.poll.registry();
         registry
-            .register(&mut client, Token(0), Interest::READABLE)
+            .register(&mut client, Token(TOKEN_MAX + 2), Interest::READABLE)
             .unwrap();
         self.front.flush(self.poll.registry());
-        while self.front.connections.values().any(Connection::wants_write) {
+        while self
+            .front
+            .clients
+            .connections
+            .values()
+            .any(Connection::wants_write)
+        {
             while let Ok(1..) = client.read(&mut scratch) {}
             self.poll.poll(&mut events, Some(TEST_TIMEOUT)).unwrap();
             let expected = "the client receives bytes, or the socket is writable";
             assert!(!events.is_empty(), "{expected}");
             // Not with `on_ready`: the event would report the client's end again.
             let front = &mut self.front;
-            for (token, connection) in &mut front.connections {
-                front.due.note(*token, connection);
+            for (token, connection) in &mut front.clients.connections {
+                front.clients.due.note(*token, connection);
             }
             self.front.flush(self.poll.registry());
         }
@@ -161,9 +190,9 @@ impl TestPort {
     }
 
     /// Passes the events that arrive within a time to the server.
-    fn poll_for(&mut self, patience: Duration) -> Events {
+    fn poll_for(&mut self, timeout: Duration) -> Events {
         let mut events = Events::with_capacity(8);
-        self.poll.poll(&mut events, Some(patience)).unwrap();
+        self.poll.poll(&mut events, Some(timeout)).unwrap();
         for event in &events {
             self.front.on_ready(event, self.poll.registry());
         }
@@ -241,7 +270,7 @@ fn each_read_uses_the_consistency_selected_before_it() {
             _ => kept(Reply::Integer(1)),
         };
         port.front.answer(id, Ok(answer));
-        port.front.look_at_replied();
+        port.front.clients.look_at_replied();
         asked.push(consistency);
     }
     let fresh = [Consistency::Linearizable, Consistency::Lease];
@@ -311,7 +340,10 @@ fn a_disconnect_noticed_with_a_full_buffer_closes_the_connection() {
     port.write_all();
     assert!(port.take_requests().is_empty(), "nothing more was sent");
     port.write_all();
-    assert!(port.front.connections.is_empty(), "the client is gone");
+    assert!(
+        port.front.clients.connections.is_empty(),
+        "the client is gone"
+    );
 }
 
 #[test]
@@ -343,7 +375,7 @@ fn local_clients_need_the_password_for_administration_also_in_reserved_places() 
             open_orders: true,
             ..Access::default()
         });
-        port.front.clients_max = clients_max;
+        port.front.clients.count_max = clients_max;
         let orders = "raft.detach 1\r\nraft.status\r\nclient list\r\nclient kill id 1\r\n";
         let commands = format!("{orders}auth sesame\r\nraft.campaign\r\n");
         port.requests_for(&commands, 1);
@@ -359,12 +391,12 @@ fn unauthenticated_connections_make_room_for_new_ones() {
         password: Some(Password::from_secret("sesame").unwrap()),
         ..Access::default()
     });
-    let address = port.front.listener.local_addr().unwrap();
+    let address = port.front.listening.listener.local_addr().unwrap();
     let _others = [(); 2].map(|()| TcpStream::connect(address).unwrap());
-    while port.front.last_token < FRONT_TOKENS + 3 {
+    while port.front.clients.last_token < 3 {
         port.handle_events("three clients connect");
     }
-    assert_eq!(port.front.connections.len(), 2);
+    assert_eq!(port.front.clients.connections.len(), 2);
     assert_eq!(port.line(), "", "the first connection is closed");
 }
 
@@ -373,23 +405,22 @@ fn unauthenticated_connections_make_room_for_new_ones() {
 fn tokens_begin_again_without_those_that_may_still_get_replies() {
     let mut port = TestPort::open();
     port.requests_for("get a\r\n", 1);
-    let address = port.front.listener.local_addr().unwrap();
+    let address = port.front.listening.listener.local_addr().unwrap();
     let tokens_with_two_clients = |port: &mut TestPort| {
-        while port.front.connections.len() < 2 {
+        while port.front.clients.connections.len() < 2 {
             port.handle_events("another client connects");
         }
-        let tokens = port.front.connections.keys();
-        Vec::from_iter(tokens.map(|token| token.0 - FRONT_TOKENS))
+        let tokens = port.front.clients.connections.keys();
+        Vec::from_iter(tokens.map(|token| token.0))
     };
 
-    port.front.last_token = usize::MAX;
+    port.front.clients.last_token = TOKEN_MAX;
     let _second = TcpStream::connect(address).unwrap();
     assert_eq!(tokens_with_two_clients(&mut port), [1, 2]);
 
     // The first connection ends just before its token is due again, and its query has no reply yet.
-    port.front.last_token = usize::MAX;
-    port.front
-        .end(Token(FRONT_TOKENS + 1), port.poll.registry());
+    port.front.clients.last_token = TOKEN_MAX;
+    port.front.clients.end(Token(1), port.poll.registry());
     let _third = TcpStream::connect(address).unwrap();
     assert_eq!(tokens_with_two_clients(&mut port), [2, 3]);
 }
@@ -433,20 +464,28 @@ fn clients_that_never_read_are_disconnected_with_an_error() {
     port.reply(&first[0], Reply::Bulk(value));
     port.front.flush(port.poll.registry());
     let deadline = port.front.next_deadline().expect("the server checks again");
-    assert!(port.front.due.budget.share() < MEMORY);
+    assert!(port.front.clients.due.budget.share() < MEMORY);
     let unsent = |port: &TestPort| -> usize {
         port.front
+            .clients
             .connections
             .values()
             .map(Connection::unsent_bytes)
             .sum()
     };
-    port.front.due.now = deadline;
+    port.front.clients.due.now = deadline;
     let mut unread_minutes = 0;
     while unread_minutes < 2 {
-        assert!(!port.front.connections.values().any(Connection::is_gone));
+        assert!(
+            !port
+                .front
+                .clients
+                .connections
+                .values()
+                .any(Connection::is_gone)
+        );
         let before = unsent(&port);
-        port.front.due.now = port.front.due.now + Span::from_millis(60_000);
+        port.front.clients.due.now = port.front.clients.due.now + Span::from_millis(60_000);
         port.front.flush(port.poll.registry());
         unread_minutes += 1;
         // After a delayed acknowledgement, the kernel takes more bytes. That counts as reading.
@@ -454,7 +493,13 @@ fn clients_that_never_read_are_disconnected_with_an_error() {
             unread_minutes = 0;
         }
     }
-    assert!(port.front.connections.values().all(Connection::is_gone));
+    assert!(
+        port.front
+            .clients
+            .connections
+            .values()
+            .all(Connection::is_gone)
+    );
     // The client reads after all: it receives the value, then the reason.
     let mut client = port.client.get_ref().try_clone().unwrap();
     let read = std::thread::scope(|scope| {
@@ -464,6 +509,7 @@ fn clients_that_never_read_are_disconnected_with_an_error() {
         });
         while !port
             .front
+            .clients
             .connections
             .values()
             .any(|connection| connection.bytes() == 0)
@@ -475,7 +521,7 @@ fn clients_that_never_read_are_disconnected_with_an_error() {
     });
     let end = String::from_utf8_lossy(&read[32 << 20..]);
     assert_contains(&end, "\r\n-UNKNOWN the replies were not read for too long");
-    assert_eq!(port.front.due.budget.share(), MEMORY);
+    assert_eq!(port.front.clients.due.budget.share(), MEMORY);
 }
 
 /// A node that was short of memory ended each connection that grew, and kept the idle one that had taken the memory.
@@ -488,7 +534,7 @@ fn the_connection_whose_end_frees_most_memory_is_the_largest() {
     let key = "k".repeat(50_000);
     let watch = port.requests_for(&format!("*2\r\n$5\r\nWATCH\r\n$50000\r\n{key}\r\n"), 1);
     port.reply(&watch[0], Reply::Array(vec![Reply::Integer(1)]));
-    let tokens = Vec::from_iter(port.front.connections.keys().copied());
+    let tokens = Vec::from_iter(port.front.clients.connections.keys().copied());
     let [growing, watching] = tokens[..] else {
         panic!("expected two connections, found {tokens:?}");
     };
@@ -579,7 +625,7 @@ fn reads_that_fail_in_the_log_are_retried_without_it() {
 #[test]
 fn clients_are_listed_and_killed_as_in_redis() {
     let mut port = TestPort::open();
-    let address = port.front.listener.local_addr().unwrap();
+    let address = port.front.listening.listener.local_addr().unwrap();
     let mut other = TcpStream::connect(address).unwrap();
     let from = port.client.get_ref().local_addr().unwrap();
     other.write_all(b"client setname other\r\n").unwrap();

@@ -16,15 +16,13 @@ use raft_core::{
     Consistency, DiskHealth, Index, Lag, Member, NodeId, Rejection, RequestId, Span, Status, Term,
     Time,
 };
+use raft_threaded::front::{Peers, Request, RequestIds};
+use raft_threaded::os::clock::since_1970;
+use raft_threaded::{ClientError, front};
 
 use super::Requests;
-use crate::base::clock::{since_1970, span};
-use crate::kv::store::calendar::{ANNOUNCEMENT_INTERVAL, Calendar, CalendarReport, Reading};
-use crate::kv::store::{KvCommand, KvQuery, KvStore};
-use crate::runtime::front::Peers;
-use crate::runtime::request::{Request, RequestIds};
-use crate::types::error::ClientError;
-use crate::types::standing;
+use crate::store::calendar::{ANNOUNCEMENT_INTERVAL, Calendar, CalendarReport, Reading};
+use crate::store::{KvCommand, KvQuery, KvStore};
 
 /// The longest wait for the anchors of the voters.
 const ANCHORS_WAIT_MAX: Span = Span::from_millis(2_000);
@@ -166,7 +164,7 @@ fn refuses_requests(replica: &Replica<KvStore>, status: &Status<'_>, now: Time) 
     replica.is_wrong()
         || status.halted.is_some()
         || status.disk == DiskHealth::Full
-        || standing::refusal(status, now).is_some()
+        || front::refusal(status, now).is_some()
 }
 
 impl Timekeeper {
@@ -201,7 +199,9 @@ impl Timekeeper {
         let is_needed = self.open_until <= now || self.wanted.is_some() || !self.held.is_empty();
         let is_distant = |leader| leader != status.identity.member && !peers.reaches(leader);
         self.is_out_of_reach = is_needed && status.leader.is_some_and(is_distant);
-        self.lag = is_needed.then(|| replica.why_behind()).flatten();
+        self.lag = is_needed
+            .then(|| replica.diagnostics().why_behind)
+            .flatten();
         if is_needed && refuses_requests(replica, status, now) {
             self.open_until = FOREVER;
             self.lacks_anchors = false;
@@ -527,7 +527,7 @@ impl Timekeeper {
 }
 
 fn reading(clock: Span) -> Reading {
-    let since_1970 = span(since_1970());
+    let since_1970 = Span::from(since_1970());
     Reading { clock, since_1970 }
 }
 

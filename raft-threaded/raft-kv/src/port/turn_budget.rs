@@ -1,6 +1,6 @@
 //! The limit on the work for all clients together in one turn of the server.
 //!
-//! The replica thread sends no heartbeat while it serves clients. With only a limit for each connection, a turn would grow with the
+//! The driving thread sends no heartbeat while it serves clients. With only a limit for each connection, a turn would grow with the
 //! number of connections, until the node loses its leadership.
 
 use raft_core::Span;

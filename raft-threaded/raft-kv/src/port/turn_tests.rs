@@ -1,17 +1,18 @@
 //! Tests of the limits of a turn, with many clients over real sockets.
 
+use std::collections::BTreeSet;
 use std::io::{Read, Write};
-use std::net::{Ipv4Addr, SocketAddr, TcpStream};
+use std::net::TcpStream;
 use std::time::Duration;
 
 use mio::{Events, Poll};
 
+use super::connection::place::Place;
 use super::intake::TURN_COMMANDS;
-use super::tests::{Issued, TEST_TIMEOUT, kept, no_status, serve};
+use super::tests::{Issued, TEST_TIMEOUT, kept, listen, no_status, serve};
 use super::turn_budget::{BYTES_MAX, ITEMS_MAX, TIME_MAX};
 use super::*;
-use crate::kv::execute::Scripts;
-use crate::net::listener::listen;
+use crate::execute::Scripts;
 
 /// The length of a value that a socket takes at once.
 const VALUE_BYTES: usize = 48 << 10;
@@ -33,8 +34,8 @@ impl BusyPort {
 
     /// Fills all places for clients. The process has no memory beyond their budget.
     fn with_limits(count: usize, input: &str, limits: &ClientLimits) -> Self {
-        let listener = listen(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)), "clients").unwrap();
-        let (mut front, poll, _) = serve(listener, Access::default(), count, limits);
+        let listener = listen();
+        let (mut front, poll) = serve(listener, Access::default(), count, limits);
         front.ceiling_bytes = 0;
         let mut port = Self {
             poll,
@@ -47,19 +48,20 @@ impl BusyPort {
     }
 
     fn connect(&mut self, input: &str) {
-        let mut client = TcpStream::connect(self.front.listener.local_addr().unwrap()).unwrap();
+        let mut client =
+            TcpStream::connect(self.front.listening.listener.local_addr().unwrap()).unwrap();
         client.set_read_timeout(Some(TEST_TIMEOUT)).unwrap();
         client.write_all(input.as_bytes()).unwrap();
         self.clients.push(client);
-        while self.front.connections.len() < self.clients.len() {
+        while self.front.clients.connections.len() < self.clients.len() {
             assert!(self.poll(TEST_TIMEOUT), "the server accepts the client");
         }
     }
 
     /// Passes the events that arrive within a time to the server. Returns whether there were any.
-    fn poll(&mut self, patience: Duration) -> bool {
+    fn poll(&mut self, timeout: Duration) -> bool {
         let mut events = Events::with_capacity(self.clients.len());
-        self.poll.poll(&mut events, Some(patience)).unwrap();
+        self.poll.poll(&mut events, Some(timeout)).unwrap();
         for event in &events {
             self.front.on_ready(event, self.poll.registry());
         }
@@ -84,17 +86,21 @@ impl BusyPort {
 
     /// Returns whether the check of memory ends a connection, if the server does nothing else until then.
     fn cuts_any_after_a_minute(&mut self) -> bool {
-        self.front.due.now = self.front.due.now + Span::from_millis(60_000);
+        self.front.clients.due.now = self.front.clients.due.now + Span::from_millis(60_000);
         self.front.end_excessive(self.poll.registry());
-        self.front.connections.values().any(Connection::is_cut)
+        self.front
+            .clients
+            .connections
+            .values()
+            .any(Connection::is_cut)
     }
 
     /// Lets a client send one command, and runs turns until the server has taken it.
     fn send(&mut self, client: usize, command: &str) {
-        let before = self.front.commands;
+        let before = self.front.intake.commands;
         let line = format!("{command}\r\n");
         self.clients[client].write_all(line.as_bytes()).unwrap();
-        while self.front.commands == before || self.front.has_input() {
+        while self.front.intake.commands == before || self.front.has_input() {
             self.turn();
         }
     }
@@ -127,7 +133,7 @@ fn pipelines_share_a_turn_and_are_served_in_rotation() {
     let requests = port.requests(CLIENTS * 2 * TURN_COMMANDS, ITEMS_MAX + TURN_COMMANDS);
 
     let first_half = requests[..CLIENTS * TURN_COMMANDS].iter();
-    let served = first_half.map(|request| port.front.asked.get(request.0).unwrap().token);
+    let served = first_half.map(|request| port.front.pending.asked.get(request.0).unwrap().token);
     assert_eq!(BTreeSet::from_iter(served).len(), CLIENTS);
 }
 
@@ -162,9 +168,9 @@ fn large_replies_are_written_in_several_turns() {
 fn a_slow_local_command_ends_the_turn_of_its_connection() {
     let mut port = BusyPort::new(1, &"PING\r\n".repeat(100));
     // Any command is too slow for the rest of this time.
-    port.front.intake.time = Span(TIME_MAX.0 - 1);
+    port.front.intake.spent.time = Span(TIME_MAX.0 - 1);
     port.turn();
-    assert!((1..100).contains(&port.front.commands));
+    assert!((1..100).contains(&port.front.intake.commands));
     assert!(port.front.has_input());
 }
 
@@ -176,15 +182,15 @@ fn a_transaction_that_needs_several_turns_counts_as_memory_of_its_client() {
     let transaction = format!("MULTI\r\n{lists}EXEC\r\n");
     port.clients[0].write_all(transaction.as_bytes()).unwrap();
     // A line of a list is longer than 100 bytes, so this is less than half of the replies.
-    while port.front.due.budget.in_use()[0] < (LISTS * 100 * 50) as u64 {
+    while port.front.clients.due.budget.in_use()[0] < (LISTS * 100 * 50) as u64 {
         port.turn();
-        assert!(port.front.programs.is_idle(), "the transaction has begun");
+        assert!(port.front.routines.is_idle(), "the transaction has begun");
     }
 }
 
-/// Regression: programs did not count once they had begun, so one client could fill the memory of a node without a leader.
+/// Regression: routines did not count once they had begun, so one client could fill the memory of a node without a leader.
 #[test]
-fn waiting_programs_count_as_memory_of_their_client_and_hold_back_its_pipeline() {
+fn waiting_routines_count_as_memory_of_their_client_and_hold_back_its_pipeline() {
     const LARGE: usize = 17 << 10;
     let value = "v".repeat(LARGE);
     let words = " a".repeat(LARGE / size_of::<Bytes>());
@@ -192,29 +198,42 @@ fn waiting_programs_count_as_memory_of_their_client_and_hold_back_its_pipeline()
         memory_bytes_max: LARGE,
         ..ClientLimits::default()
     };
-    for program in [
+    for routine in [
         format!("EVAL return 0 {value}\r\n"),
         format!("EVAL return 0{words}\r\n"),
         format!("MULTI\r\nEVAL return 0{words}\r\nEXEC\r\n"),
         format!("SETRANGE a 0 {value}\r\n"),
         format!("MULTI\r\n{}EXEC\r\n", "CLIENT LIST\r\n".repeat(100)),
     ] {
-        let mut port = BusyPort::with_limits(1, &program, &limits);
-        let used = |port: &BusyPort| port.front.due.budget.in_use()[0];
-        while port.front.programs.is_idle() {
+        let mut port = BusyPort::with_limits(1, &routine, &limits);
+        let used = |port: &BusyPort| port.front.clients.due.budget.in_use()[0];
+        while port.front.routines.is_idle() {
             port.turn();
         }
         let waiting = used(&port);
-        assert!(!port.front.connections.values().any(Connection::has_room));
+        assert!(
+            !port
+                .front
+                .clients
+                .connections
+                .values()
+                .any(Connection::has_room)
+        );
         assert!(!port.cuts_any_after_a_minute());
 
-        // The program times out.
-        let deadline = port.front.programs.next_deadline().unwrap();
-        let programs = &mut port.front.programs;
-        programs.take_requests(&mut port.ids, &mut Vec::new(), deadline);
-        port.front.complete_programs();
+        // The routine times out.
+        let deadline = port.front.routines.next_deadline().unwrap();
+        let routines = &mut port.front.routines;
+        routines.take_requests(&mut port.ids, &mut Vec::new(), deadline);
+        port.front.complete_routines();
         assert!(used(&port) + LARGE as u64 / 2 < waiting);
-        assert!(port.front.connections.values().all(Connection::has_room));
+        assert!(
+            port.front
+                .clients
+                .connections
+                .values()
+                .all(Connection::has_room)
+        );
     }
 }
 
@@ -223,7 +242,7 @@ fn an_operator_in_a_reserved_place_does_not_wait_for_a_rotation() {
     let mut port = BusyPort::new(20, &"GET a\r\n".repeat(TURN_COMMANDS));
     port.connect("CLIENT KILL ID 999\r\n");
     assert!(!port.turn().is_empty(), "the others are served, too");
-    let operator = port.front.connections.values().last().unwrap();
+    let operator = port.front.clients.connections.values().last().unwrap();
     assert_eq!(operator.place, Place::Operator);
 }
 
@@ -239,17 +258,17 @@ fn a_connection_that_waits_for_its_turn_is_not_ended_as_idle() {
         port.front.answer(request.0, Ok(kept(Reply::Null)));
     }
     port.front.flush(port.poll.registry());
-    assert_eq!(port.front.due.ready.len(), CLIENTS);
+    assert_eq!(port.front.clients.due.ready.len(), CLIENTS);
 
     assert!(!port.cuts_any_after_a_minute());
 
     // They are served from input that has arrived long ago, and then wait for replies.
-    for connection in port.front.connections.values_mut() {
+    for connection in port.front.clients.connections.values_mut() {
         connection.active = Time(0);
     }
     port.requests(CLIENTS, ITEMS_MAX);
-    let now = port.front.due.now;
-    let mut connections = port.front.connections.values();
+    let now = port.front.clients.due.now;
+    let mut connections = port.front.clients.connections.values();
     assert!(connections.all(|connection| connection.usage(now).active > Time(0)));
 }
 
@@ -260,7 +279,13 @@ fn a_client_that_has_read_is_not_ended_while_its_reply_waits_for_a_turn() {
     let reply = Reply::Bulk(vec![b'x'; 64 << 20].into());
     port.front.answer(request, Ok(kept(reply)));
     port.front.flush(port.poll.registry());
-    assert!(port.front.connections.values().all(Connection::needs_watch));
+    assert!(
+        port.front
+            .clients
+            .connections
+            .values()
+            .all(Connection::needs_watch)
+    );
 
     let mut scratch = vec![0; 1 << 16];
     port.clients[0].set_nonblocking(true).unwrap();
@@ -285,7 +310,7 @@ fn a_command_looks_up_any_number_of_names() {
         ("COMMAND GETKEYS DEL", 10_001, "*10001\r\n"),
     ] {
         let mut port = BusyPort::new(1, &format!("{command}{}\r\n", " a".repeat(names)));
-        while port.front.commands == 0 {
+        while port.front.intake.commands == 0 {
             port.turn();
         }
         let mut reply = vec![0; expected.len()];
@@ -295,7 +320,7 @@ fn a_command_looks_up_any_number_of_names() {
 }
 
 #[test]
-fn waiting_programs_do_not_end_the_transaction_of_another_client() {
+fn waiting_routines_do_not_end_the_transaction_of_another_client() {
     let limits = ClientLimits {
         memory_bytes_max: 4 * VALUE_BYTES,
         ..ClientLimits::default()
@@ -306,13 +331,20 @@ fn waiting_programs_do_not_end_the_transaction_of_another_client() {
     for client in &mut port.clients[1..] {
         write!(client, "EVAL return 0 {value}\r\n").unwrap();
     }
-    while port.front.commands < 9 || port.front.connections.values().any(|client| client.ready) {
+    while port.front.intake.commands < 9
+        || port
+            .front
+            .clients
+            .connections
+            .values()
+            .any(|client| client.ready)
+    {
         port.turn();
     }
-    let [used, budget] = port.front.due.budget.in_use();
+    let [used, budget] = port.front.clients.due.budget.in_use();
     assert!(used > budget);
     assert!(!port.cuts_any_after_a_minute());
-    assert_eq!(port.front.due.budget.in_use(), [used, budget]);
+    assert_eq!(port.front.clients.due.budget.in_use(), [used, budget]);
 }
 
 #[test]
@@ -323,7 +355,7 @@ fn the_words_of_held_and_of_incomplete_commands_count_as_memory_of_their_client(
     for input in [held, incomplete] {
         let mut port = BusyPort::new(1, &input);
         // A turn fails if no input is left.
-        while port.front.due.budget.in_use()[0] < (WORDS * size_of::<Bytes>()) as u64 {
+        while port.front.clients.due.budget.in_use()[0] < (WORDS * size_of::<Bytes>()) as u64 {
             port.turn();
         }
     }
@@ -341,13 +373,31 @@ fn a_pipeline_of_scans_runs_a_few_at_a_time() {
         "MULTI\r\nKEYS *\r\nEXEC",
     ] {
         let mut port = BusyPort::new(1, &format!("{command}\r\n").repeat(500));
-        while port.front.commands == 0 || port.front.connections.values().any(|client| client.ready)
+        while port.front.intake.commands == 0
+            || port
+                .front
+                .clients
+                .connections
+                .values()
+                .any(|client| client.ready)
         {
             port.turn();
         }
-        let pending = port.front.connections.values().map(|client| client.pending);
+        let pending = port
+            .front
+            .clients
+            .connections
+            .values()
+            .map(|client| client.pending);
         assert_eq!(pending.sum::<usize>(), 8, "{command}");
-        assert!(!port.front.connections.values().any(Connection::has_room));
+        assert!(
+            !port
+                .front
+                .clients
+                .connections
+                .values()
+                .any(Connection::has_room)
+        );
     }
 }
 
@@ -373,6 +423,7 @@ fn a_held_command_ends_its_idle_connection_only_if_it_may_wait_without_a_limit()
         let mut port = BusyPort::with_limits(1, &format!("{first}\r\n{held}\r\n"), &limits);
         while port
             .front
+            .clients
             .connections
             .values()
             .all(|client| client.held.is_none())
@@ -391,19 +442,25 @@ fn a_held_command_ends_its_idle_connection_only_if_it_may_wait_without_a_limit()
 #[test]
 fn a_burst_of_pipelines_is_held_back_once_the_first_have_used_up_the_budget() {
     const CLIENTS: usize = 20;
-    const PROGRAM_BYTES: usize = 17 << 10;
+    const ROUTINE_BYTES: usize = 17 << 10;
     const FITTING: usize = 10;
     let limits = ClientLimits {
-        memory_bytes_max: FITTING * PROGRAM_BYTES,
+        memory_bytes_max: FITTING * ROUTINE_BYTES,
         ..ClientLimits::default()
     };
-    let words = " a".repeat(PROGRAM_BYTES / size_of::<Bytes>());
+    let words = " a".repeat(ROUTINE_BYTES / size_of::<Bytes>());
     let pipeline = format!("EVAL return 0{words}\r\n").repeat(FITTING);
     let mut port = BusyPort::with_limits(CLIENTS, &pipeline, &limits);
-    while port.front.connections.values().any(Connection::has_room) {
+    while port
+        .front
+        .clients
+        .connections
+        .values()
+        .any(Connection::has_room)
+    {
         port.turn();
     }
-    let begun = usize::try_from(port.front.commands).unwrap();
+    let begun = usize::try_from(port.front.intake.commands).unwrap();
     assert!(begun <= FITTING + CLIENTS, "{begun}");
 }
 
@@ -437,7 +494,7 @@ fn memory_beside_the_buffers_ends_a_connection_only_if_the_process_is_short() {
 fn buffers_end_a_connection_even_if_the_process_has_enough_memory() {
     let mut port = BusyPort::with_limits(1, &"v".repeat(VALUE_BYTES), &little_memory());
     port.front.ceiling_bytes = u64::MAX;
-    while port.front.due.buffers.share() > 0 || port.front.has_input() {
+    while port.front.clients.due.buffers.share() > 0 || port.front.has_input() {
         port.turn();
     }
     assert!(port.cuts_any_after_a_minute());
@@ -445,17 +502,17 @@ fn buffers_end_a_connection_even_if_the_process_has_enough_memory() {
 
 /// Regression: after an upgrade, large scripts failed with `BUSY` at a node with enough memory.
 #[test]
-fn waiting_programs_are_refused_only_if_the_process_is_short() {
+fn waiting_routines_are_refused_only_if_the_process_is_short() {
     const WORDS: usize = 24_000;
     const CLIENTS: usize = (36 << 20) / (WORDS * size_of::<Bytes>());
     let script = format!("EVAL return 0{}", " a".repeat(WORDS));
     for (ceiling_bytes, is_any_refused) in [(u64::MAX, false), (0, true)] {
         let mut port = BusyPort::with_limits(CLIENTS, "", &little_memory());
         port.front.ceiling_bytes = ceiling_bytes;
-        // No program times out.
-        port.front.programs = Programs::new(Scripts::Thread, Span::from_millis(3_600_000), 0);
+        // No routine times out.
+        port.front.routines = Routines::new(Scripts::Thread, Span::from_millis(3_600_000), 0);
         (0..CLIENTS).for_each(|client| port.send(client, &script));
-        let mut connections = port.front.connections.values();
+        let mut connections = port.front.clients.connections.values();
         assert_eq!(
             connections.any(|client| client.pending == 0),
             is_any_refused

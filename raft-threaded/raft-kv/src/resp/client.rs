@@ -6,11 +6,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
+use raft_threaded::net::{Stream, TimeLimit, dial};
 
 use super::Reply;
-use crate::net::dial::{dial, dial_plain};
-use crate::net::dns::TimeLimit;
-use crate::net::stream::Stream;
 
 /// The maximum length of a line, which is a status or an error.
 const LINE_BYTES_MAX: u64 = 64 << 10;
@@ -34,46 +32,31 @@ pub enum ReplyError {
 ///
 /// ```no_run
 /// use std::time::Duration;
-/// use raft_threaded::resp::{Link, Reply};
+/// use raft_kv::resp::{Link, Reply};
 ///
-/// let patience = Duration::from_secs(3);
-/// let mut link = Link::connect("127.0.0.1:6379", None, patience)?;
-/// assert_eq!(link.call(&["PING"], patience)?, Reply::text("PONG"));
-/// # Ok::<(), raft_threaded::resp::ReplyError>(())
+/// let timeout = Duration::from_secs(3);
+/// let mut link = Link::connect("127.0.0.1:6379", None, timeout)?;
+/// assert_eq!(link.call(&["PING"], timeout)?, Reply::text("PONG"));
+/// # Ok::<(), raft_kv::resp::ReplyError>(())
 /// ```
 #[derive(Debug)]
 pub struct Link(BufReader<Stream<TcpStream>>);
 
-/// Connects to the first address of a host name that accepts a connection.
-///
-/// # Errors
-///
-/// Returns an error if none accepts one in time. `patience` applies to all addresses together. The first lookup of a name
-/// may take longer. If the name server does not answer later, the last known addresses are used.
-pub fn connect(address: &str, patience: Duration) -> io::Result<TcpStream> {
-    dial_plain(address, patience)
-}
-
 impl Link {
     /// Connects to a server. With `ca`, a file of certificates, the server must present a certificate that is signed by
     /// one of them and valid for its host name; at a loopback address, that of any node is valid. If the name has several
-    /// addresses, one of them has to be right. `patience` applies to all of them together.
+    /// addresses, one of them has to be right. `timeout` applies to all of them together.
     ///
     /// # Errors
     ///
     /// Returns an error if the connection fails or times out, the server's certificate is invalid, or the file is
     /// invalid.
-    pub fn connect(address: &str, ca: Option<&Path>, patience: Duration) -> io::Result<Self> {
-        Self::connect_within(address, ca, patience.into())
-    }
-
-    /// Connects like [`Link::connect`], with another limit for the lookup of the name.
-    pub(crate) fn connect_within(
+    pub fn connect(
         address: &str,
         ca: Option<&Path>,
-        patience: TimeLimit,
+        timeout: impl Into<TimeLimit>,
     ) -> io::Result<Self> {
-        let wire = dial(address, ca, patience)?;
+        let wire = dial(address, ca, timeout.into())?;
         Ok(Self(BufReader::new(wire)))
     }
 
@@ -86,13 +69,13 @@ impl Link {
     pub fn call<W: AsRef<[u8]>>(
         &mut self,
         words: &[W],
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Reply, ReplyError> {
         let mut request = Vec::new();
         write_request(words, &mut request);
         let wire = self.0.get_mut();
-        wire.socket().set_read_timeout(Some(patience))?;
-        wire.socket().set_write_timeout(Some(patience))?;
+        wire.socket().set_read_timeout(Some(timeout))?;
+        wire.socket().set_write_timeout(Some(timeout))?;
         wire.write_all(&request)?;
         wire.flush()?;
         read_reply(&mut self.0)
@@ -103,7 +86,7 @@ impl Link {
 ///
 /// ```
 /// let mut request = Vec::new();
-/// raft_threaded::resp::write_request(&["GET", "a"], &mut request);
+/// raft_kv::resp::write_request(&["GET", "a"], &mut request);
 /// assert_eq!(request, b"*2\r\n$3\r\nGET\r\n$1\r\na\r\n");
 /// ```
 pub fn write_request<W: AsRef<[u8]>>(words: &[W], out: &mut Vec<u8>) {
@@ -119,12 +102,12 @@ pub fn write_request<W: AsRef<[u8]>>(words: &[W], out: &mut Vec<u8>) {
 /// Reads one reply, in either version of the protocol. A status other than `OK` becomes a string.
 ///
 /// ```
-/// use raft_threaded::resp::{Reply, read_reply};
+/// use raft_kv::resp::{Reply, read_reply};
 ///
 /// let mut answer = &b"*2\r\n:1\r\n$-1\r\n"[..];
 /// let reply = read_reply(&mut answer)?;
 /// assert_eq!(reply, Reply::Array(vec![Reply::Integer(1), Reply::Null]));
-/// # Ok::<(), raft_threaded::resp::ReplyError>(())
+/// # Ok::<(), raft_kv::resp::ReplyError>(())
 /// ```
 ///
 /// It returns the contents of a [`Reply::Typed`] without the type.
@@ -192,7 +175,7 @@ fn read(reader: &mut impl BufRead, depth: u8) -> Result<Reply, ReplyError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kv::resp::Protocol;
+    use crate::resp::Protocol;
 
     #[test]
     fn replies_decode_to_themselves_in_both_protocol_versions() {

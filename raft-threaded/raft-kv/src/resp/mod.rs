@@ -1,4 +1,7 @@
-//! The Redis serialization protocol. [`crate::resp`] has its public items.
+//! The Redis serialization protocol (RESP), for servers and clients.
+//!
+//! Requests are flat arrays of bulk strings, or inline lines. The parser supports nothing else, so no input can cause
+//! recursion. Replies use version 2 or 3, as the client requested with `HELLO`.
 
 pub(crate) mod binary;
 mod client;
@@ -6,7 +9,7 @@ mod inline;
 mod parse;
 mod reply;
 
-pub use self::client::{Link, ReplyError, connect, read_reply, write_request};
+pub use self::client::{Link, ReplyError, read_reply, write_request};
 pub use self::parse::{Limits, ParseError, Parser, Request};
 pub use self::reply::{Protocol, Reply, ReplyType};
 

@@ -1,7 +1,7 @@
 //! Tests of complete, partial, oversized and invalid requests.
 
 use super::*;
-use crate::base::fixtures::assert_matches;
+use crate::fixtures::assert_matches;
 
 type Outcome = Result<Request, ParseError>;
 

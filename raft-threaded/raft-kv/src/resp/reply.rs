@@ -280,7 +280,7 @@ mod tests {
                 Protocol::Resp2,
                 if is_status { expected } else { &plain },
             );
-            crate::kv::resp::read_reply(&mut expected.as_bytes()).unwrap();
+            crate::resp::read_reply(&mut expected.as_bytes()).unwrap();
         }
     }
 

@@ -7,7 +7,7 @@ use raft_core::{Configuration, EntryId, Span, Term};
 use super::calendar::{CalendarReport, Reading};
 use super::image::copy_with_present_lifetimes;
 use super::{Condition, Expiry, KvCommand, KvImage, KvStore, expiry};
-use crate::base::fixtures::{entry_id, member};
+use crate::fixtures::{entry_id, member};
 
 const TODAY: i64 = 1_800_000_000;
 const YEAR: i64 = 365 * 86_400;

@@ -70,8 +70,8 @@ mod tests {
     use raft_core::replica::{Command, Image, StateMachine};
 
     use super::*;
-    use crate::base::fixtures::entry_id;
-    use crate::kv::store::{Condition, Expiry, KvCommand, KvImage};
+    use crate::fixtures::entry_id;
+    use crate::store::{Condition, Expiry, KvCommand, KvImage};
 
     fn write(store: &mut KvStore, keys: impl IntoIterator<Item = Bytes>) {
         let pairs = keys.into_iter().map(|key| (key, Bytes::new()));

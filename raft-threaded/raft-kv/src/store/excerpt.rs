@@ -1,4 +1,4 @@
-//! The parts of the store that programs read on other threads: single keys, or a frozen copy of all.
+//! The parts of the store that routines read on other threads: single keys, or a frozen copy of all.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;

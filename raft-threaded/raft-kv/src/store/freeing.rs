@@ -2,8 +2,6 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use crate::base::threads::spawn;
-
 /// The states that are being freed. They take the memory of the whole process, whichever store had
 /// them.
 static IN_PROGRESS: AtomicUsize = AtomicUsize::new(0);
@@ -22,7 +20,8 @@ pub(super) fn free_in_background(state: impl Send + 'static) {
     // The fields of a tuple are dropped in order.
     let counted = (state, Counted);
     // If no thread can be started, the closure is dropped here, and the state with it.
-    drop(spawn("raft-kv-free", move || drop(counted)));
+    let thread = std::thread::Builder::new().name("raft-kv-free".to_string());
+    drop(thread.spawn(move || drop(counted)));
 }
 
 /// Returns whether the process still holds memory that it is about to free.

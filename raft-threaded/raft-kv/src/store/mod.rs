@@ -42,7 +42,7 @@ use self::map::Shards;
 use self::map::pair::Pair;
 use self::size::Size;
 pub use self::transaction::{Step, Watched};
-use crate::kv::resp::Reply;
+use crate::resp::Reply;
 
 /// The reply to a command or a query.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -204,8 +204,8 @@ fn after_set(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kv::store::KvStore;
-    use crate::kv::store::size::tests::command;
+    use crate::store::KvStore;
+    use crate::store::size::tests::command;
 
     properties! {
         fn predictions_are_exact_however_many_writes_are_pending(steps: Vec<(u8, u8, u8)>, applied: u8) -> bool {

@@ -9,7 +9,7 @@
 use bytes::{Buf, Bytes};
 
 use super::KvReply;
-use crate::kv::resp::Reply;
+use crate::resp::Reply;
 
 /// The kinds of kept replies. The numbers are part of the snapshot format and must not change.
 mod kind {

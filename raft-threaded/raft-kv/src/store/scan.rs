@@ -6,7 +6,7 @@
 use bytes::Bytes;
 
 use super::{KvStore, REPLY_BYTES_MAX, glob};
-use crate::kv::resp::Reply;
+use crate::resp::Reply;
 
 /// The maximum number of keys that a `SCAN` examines.
 const SCAN_KEYS_MAX: u64 = 10_000;
@@ -137,7 +137,7 @@ fn reply(cursor: u64, found: Vec<Reply>) -> Reply {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kv::store::tests::with;
+    use crate::store::tests::with;
 
     /// Returns the next cursor and the keys of one page.
     fn next_page(values: &KvStore, cursor: u64, count: u64) -> (u64, Vec<Reply>) {

@@ -219,8 +219,8 @@ pub(super) mod tests {
     use raft_core::Span;
 
     use super::*;
-    use crate::kv::store::expiry::from_time_of_day;
-    use crate::kv::store::{Condition, KvStore};
+    use crate::store::expiry::from_time_of_day;
+    use crate::store::{Condition, KvStore};
 
     /// Returns one of all kinds of commands, for one of four keys.
     pub(crate) fn command((kind, key, value): (u8, u8, u8)) -> KvCommand {

@@ -3,7 +3,7 @@
 use raft_core::replica::Image;
 
 use super::*;
-use crate::base::fixtures::entry_id;
+use crate::fixtures::entry_id;
 
 impl KvStore {
     /// Applies a command as the entry with this index.

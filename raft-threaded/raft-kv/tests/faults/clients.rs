@@ -5,9 +5,10 @@ use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
+use raft_kv::resp::Reply;
+use raft_kv::{KvClient, KvClientOptions};
 use raft_sim::history::{Call, ModelKind, Operation, Value, Verdict, check, to_json_lines};
-use raft_threaded::kv::{KvClient, KvClientError, KvClientOptions};
-use raft_threaded::resp::Reply;
+use raft_threaded::RemoteError;
 
 use crate::support::eventually;
 
@@ -67,7 +68,7 @@ impl Shared {
             }
             (call, Ok(Reply::Simple(_) | Reply::Integer(_))) => (call, returned),
             (call, Err(error)) => {
-                let is_open = matches!(error, KvClientError::Unknown { .. });
+                let is_open = matches!(error, RemoteError::Unknown { .. });
                 self.seen.lock().unwrap().unsettled.push(error.to_string());
                 if !is_open || matches!(call, Call::Read(_)) {
                     return;

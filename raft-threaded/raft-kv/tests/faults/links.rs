@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use crate::proxies::{Link, Links};
 use crate::support::{Client, Cluster, Node, Value, ask, eventually, run, set};
-use crate::torture::links::{Link, Links};
 
 /// Regression: the check passed, and the first step of a rolling restart was an outage.
 #[test]

@@ -3,8 +3,8 @@
 
 use bytes::Bytes;
 use raft_core::{Index, Span};
+use raft_kv::{Condition, Expiry, KvCommand, KvQuery, KvStore, Step, Watched};
 use raft_sim::{Draw, Profile, Request, Simulation, Workload};
-use raft_threaded::kv::{Condition, Expiry, KvCommand, KvQuery, KvStore, Step, Watched};
 
 /// Debug builds are slow, so they run fewer seeds.
 const SEEDS: u64 = if cfg!(debug_assertions) { 8 } else { 40 };

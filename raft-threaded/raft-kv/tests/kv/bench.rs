@@ -241,7 +241,7 @@ fn a_load_needs_the_address_of_its_server() {
 fn a_load_on_etcd_names_the_required_build_feature() {
     let ran = bench("127.0.0.1:2379", &["--etcd"]);
     assert_eq!(ran.code, Some(2), "{}", ran.err);
-    for expected in ["--features etcd", "protoc"] {
+    for expected in ["-p raft-kv --features etcd", "protoc"] {
         assert!(ran.err.contains(expected), "{}", ran.err);
     }
 }

@@ -1,31 +1,17 @@
 //! Probes and operators get through while other connections occupy the ports.
 
-use std::io::{Read, Write};
-use std::net::TcpStream;
+use std::io::Read;
 use std::time::Duration;
 
-use raft_core::NodeId;
-use raft_threaded::resp::{Link, Reply};
-use raft_threaded::{ClientError, Network, NetworkOptions, serve_metrics_with_reads};
+use raft_kv::resp::{Link, Reply};
 
 use crate::support::{
-    Authority, Client, Cluster, Counter, Value, done, eventually, free_port, get, raft_kv, run, set,
+    Authority, Client, Cluster, Value, crowd, done, eventually, free_port, get, raft_kv, run, set,
 };
 
 /// The time limit after which a test fails; no result depends on it.
 const PATIENCE: Duration = Duration::from_secs(60);
 const FULL: &str = "ERR max number of clients reached";
-
-/// Opens connections that send these bytes, and read nothing.
-fn crowd(port: u16, count: usize, bytes: &[u8]) -> Vec<TcpStream> {
-    let connect = |_| {
-        let mut stream = TcpStream::connect(("127.0.0.1", port)).unwrap();
-        // It may be evicted already.
-        let _ = stream.write_all(bytes);
-        stream
-    };
-    (0..count).map(connect).collect()
-}
 
 /// Prepares a node with two places for clients. Returns the port of its metrics.
 fn limited(cluster: &mut Cluster) -> u16 {
@@ -68,30 +54,6 @@ fn health_does_not_wait_for_other_connections() {
         0,
         "it is closed in the end"
     );
-}
-
-#[test]
-fn health_does_not_wait_for_the_read_of_a_readiness_probe() {
-    let network = Network::new().unwrap();
-    let disk = Network::init(&[NodeId(1)]).unwrap().remove(0);
-    let server = network
-        .start(NetworkOptions::default(), disk, Counter::default())
-        .unwrap();
-    let status = eventually("a leader", || {
-        server.status().filter(|status| status.leader.is_some())
-    });
-    let (_hold, held) = std::sync::mpsc::channel::<()>();
-    let read = move || held.recv().map_err(|_| ClientError::Stopped);
-    let address = ([127, 0, 0, 1], 0).into();
-    let listening = serve_metrics_with_reads(address, move || Some(status.clone()), read);
-    let port = listening.unwrap().port();
-    let _crowd = crowd(port, 150, b"GET /ready HTTP/1.1\r\n\r\n");
-    eventually("/health", || {
-        get(port, "/health").filter(|(_, text)| text == "ok\n")
-    });
-    eventually("/ready", || {
-        get(port, "/ready").filter(|(_, why)| why.contains("takes longer"))
-    });
 }
 
 /// Regression: while all places were taken, the operator could neither see nor end the connections that took them.

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use raft_core::Span;
-use raft_threaded::kv::{Condition, Expiry, KvCommand, KvQuery, KvStore};
+use raft_kv::{Condition, Expiry, KvCommand, KvQuery, KvStore};
 use raft_threaded::{Server, ServerOptions};
 
 use crate::support::{Client, Cluster, Value, ask, done, eventually, own_file_system, set, shown};

@@ -2,8 +2,8 @@
 
 use raft_core::replica::{Applied, Image, StateMachine};
 use raft_core::{Bytes, EntryId, Index, Span, Term};
-use raft_threaded::kv::{KvCommand, KvImage, KvQuery, KvStore, Step, Watched};
-use raft_threaded::resp::Reply;
+use raft_kv::resp::Reply;
+use raft_kv::{KvCommand, KvImage, KvQuery, KvStore, Step, Watched};
 
 const LOCK: Bytes = Bytes::from_static(b"lock");
 

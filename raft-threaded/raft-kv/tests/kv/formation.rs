@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use raft_threaded::resp::Reply;
+use raft_kv::resp::Reply;
 
 use crate::support::{
     Authority, Cluster, Node, ask, check, done, eventually, free_port, get, has_only_mark, raft_kv,

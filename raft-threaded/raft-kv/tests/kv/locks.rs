@@ -1,15 +1,16 @@
 //! The lock of a data folder, when an operator deletes, replaces or moves things.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use raft_core::wal::{Disk, DiskError};
 use raft_core::{ClusterId, NodeId};
-use raft_threaded::{FileDisk, Force};
+use raft_threaded::Force;
 
-use crate::support::{Client, Cluster, Value, check, done, free_port, has_only_mark, run, set};
+use crate::support::{
+    Client, Cluster, Value, check, done, free_port, has_only_mark, lock_as_other_machine, run, set,
+};
 
 /// Returns the files of a folder, with the times of their last changes.
 fn files(folder: &Path) -> BTreeMap<PathBuf, SystemTime> {
@@ -17,14 +18,6 @@ fn files(folder: &Path) -> BTreeMap<PathBuf, SystemTime> {
     entries
         .map(|entry| (entry.path(), entry.metadata().unwrap().modified().unwrap()))
         .collect()
-}
-
-/// Locks only the file `lock`, as a process on another machine of a network file system does.
-/// Returns the locked file, if it was free.
-fn lock_as_other_machine(data: &Path) -> Option<File> {
-    let file = File::create(data.join("lock")).unwrap();
-    file.try_lock().ok()?;
-    Some(file)
 }
 
 /// Checks that each command finds a folder in use.
@@ -87,29 +80,6 @@ fn a_process_on_another_machine_keeps_its_folder() {
     assert_eq!(files(data), before);
 }
 
-#[test]
-fn no_sync_succeeds_after_another_machine_has_opened_the_log() {
-    for has_ended in [false, true] {
-        let folder = tempfile::tempdir().unwrap();
-        let mut disk = FileDisk::open(folder.path()).unwrap();
-        fs::remove_file(folder.path().join("lock")).unwrap();
-        let file = disk.create("spare").unwrap();
-        disk.rename("spare", "01.wal").unwrap();
-        disk.sync(&file).unwrap();
-
-        let other = lock_as_other_machine(folder.path()).unwrap();
-        if has_ended {
-            fs::write(folder.path().join("02.wal"), "").unwrap();
-            other.unlock().unwrap();
-        }
-        let said = disk.sync(&file).unwrap_err().to_string();
-        assert!(said.contains("another process has opened"), "{said}");
-        other.unlock().unwrap();
-        disk.sync(&file).unwrap_err();
-        disk.rename("01.wal", "02.wal").unwrap_err();
-    }
-}
-
 /// The node went on in the segment that was moved away, and its next start lacked those writes.
 #[test]
 fn a_node_stops_when_another_folder_takes_the_place_of_its_own() {
@@ -130,27 +100,6 @@ fn a_node_stops_when_another_folder_takes_the_place_of_its_own() {
         cluster.start_all();
         check(&cluster, 0, "kept");
     }
-}
-
-#[test]
-fn the_files_of_a_folder_that_has_taken_the_place_are_left_alone() {
-    let folder = tempfile::tempdir().unwrap();
-    let [data, moved] = ["data", "moved"].map(|name| folder.path().join(name));
-    fs::create_dir(&data).unwrap();
-    let mut disk = FileDisk::open(&data).unwrap();
-    fs::rename(&data, &moved).unwrap();
-    fs::create_dir(&data).unwrap();
-    fs::hard_link(moved.join("lock"), data.join("lock")).unwrap();
-    fs::write(data.join("spare"), "other").unwrap();
-    for result in [
-        disk.open("spare").map(drop),
-        disk.create("spare").map(drop),
-        disk.rename("spare", "01.wal"),
-        disk.remove("spare"),
-    ] {
-        assert!(matches!(result, Err(DiskError::NotFound { .. })));
-    }
-    assert_eq!(fs::read(data.join("spare")).unwrap(), b"other");
 }
 
 /// A refused `solo` or `reset` rewrote the end of the log, and each reader created a lock file.

@@ -1,11 +1,6 @@
 //! `raft-kv` as users see it: real processes, their command line and their Redis clients.
 
-#![cfg(feature = "raft-kv")]
 #![expect(clippy::unwrap_used, reason = "a test may panic")]
-
-#[macro_use]
-#[path = "../seeded/mod.rs"]
-mod seeded;
 
 mod access;
 mod attachments;
@@ -25,6 +20,7 @@ mod disk_limits;
 mod expiry;
 mod folders;
 mod formation;
+mod hosts;
 mod init;
 mod limits;
 mod local;
@@ -36,11 +32,12 @@ mod moves;
 mod outages;
 mod pipelines;
 mod pipes;
-mod programs;
 mod quota;
 mod reads;
 mod reasons;
 mod released;
+mod replaced;
+mod routines;
 mod secrets;
 mod serve;
 mod snapshots;

@@ -290,7 +290,7 @@ fn keys_are_counted_by_the_entry_of_a_transaction_and_listed_only_without_writes
 
 /// Replies of one connection come in the order of its commands, and each command sees the effects of those before it.
 #[test]
-fn programs_of_a_pipeline_are_executed_in_order() {
+fn routines_of_a_pipeline_are_executed_in_order() {
     let cluster = Cluster::started(3);
     let follower = (cluster.wait_for_leader() + 1) % 3;
     let mut client = Client::connect(cluster.nodes[follower].client).unwrap();

@@ -1,14 +1,13 @@
 //! Data is private by default, and the start says what is open.
 
 use std::fs::{self, Permissions};
-use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::Path;
 
 use raft_core::NodeId;
-use raft_threaded::{ClientPort, Password, Server, ServerOptions, init_joiner};
+use raft_threaded::init_joiner;
 
-use crate::support::{Authority, Cluster, Counter, check, done, free_port, log, set, wait_for_log};
+use crate::support::{Authority, Cluster, check, done, set, wait_for_log};
 
 fn mode(path: &Path) -> u32 {
     path.metadata().unwrap().permissions().mode() & 0o777
@@ -105,23 +104,6 @@ fn a_password_without_tls_warns_of_the_peer_port() {
         let warns = |line: &str| line.contains("WARN") && line.contains("protect the peer port");
         assert_eq!(said.lines().any(warns), has_password && !has_tls, "{said}");
     }
-}
-
-#[test]
-fn an_embedded_client_port_with_a_password_warns_of_the_peer_port() {
-    let folder = tempfile::tempdir().unwrap();
-    init_joiner(NodeId(1), folder.path()).unwrap();
-    let peers = SocketAddr::from((Ipv4Addr::LOCALHOST, free_port()));
-    let warning = format!("the same secret address={peers}");
-    log();
-    let options = ServerOptions::new(folder.path(), peers);
-    let server = Server::start(options, Counter::default()).unwrap();
-    let mut port = ClientPort::new((Ipv4Addr::LOCALHOST, 0).into());
-    server.serve_clients(port.clone()).unwrap();
-    assert!(!log().contains(&warning));
-    port.password = Some(Password::from_secret("sesame").unwrap());
-    server.serve_clients(port).unwrap();
-    assert!(log().contains(&warning), "{}", log());
 }
 
 /// Regression: the first file stayed, so the corrected command failed too.

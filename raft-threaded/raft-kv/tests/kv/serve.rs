@@ -7,8 +7,8 @@ use std::process::Stdio;
 use crate::support::{
     Client, Cluster, Value, eventually, free_port, newest_segment, raft_kv, run, set, wait_for_log,
 };
+use raft_kv::{KvClient, KvClientOptions};
 use raft_threaded::Password;
-use raft_threaded::kv::{KvClient, KvClientOptions};
 use rustix::process::Signal;
 
 fn serve(data: &str, peer: u16, client: u16) -> Vec<String> {

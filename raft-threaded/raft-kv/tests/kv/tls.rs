@@ -3,8 +3,8 @@
 use crate::support::{
     Authority, Client, Cluster, Node, Value, eventually, free_port, get, raft_kv, wait_for_log,
 };
-use raft_threaded::kv::{KvClient, KvClientOptions};
-use raft_threaded::resp::{Link, Reply};
+use raft_kv::resp::{Link, Reply};
+use raft_kv::{KvClient, KvClientOptions};
 
 use crate::sizes::sized;
 

@@ -8,7 +8,7 @@ use raft_core::replica::{
 };
 use raft_core::wal::{InspectedFile, SnapshotStore};
 use raft_core::{Bytes, EntryId, Payload};
-use raft_threaded::kv::{KvCommand, KvImage, KvStore};
+use raft_kv::{KvCommand, KvImage, KvStore};
 use raft_threaded::{FileDisk, MemoryDisk, inspect};
 
 use super::verify;

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::thread;
 
 use raft_core::NodeId;
-use raft_threaded::kv::{Access, KvOptions, KvServer};
+use raft_kv::{Access, KvOptions, KvServer};
 use raft_threaded::{ServerOptions, init_joiner};
 
 use super::support::{Client, eventually, free_port, shown};

@@ -4,8 +4,8 @@
 use std::path::Path;
 
 use raft_core::{Bytes, Index};
+use raft_kv::{KvCommand, KvStore, Step, Watched};
 use raft_threaded::Server;
-use raft_threaded::kv::{KvCommand, KvStore, Step, Watched};
 
 use super::kv::{carry_out, start};
 use super::support::{eventually, free_port};

@@ -1,16 +1,12 @@
 //! A proxy to a node's peer port that delays messages.
 
-use std::io::{self, Read, Write};
+use std::io::{self, Write};
 use std::net::{Ipv4Addr, Shutdown, TcpListener, TcpStream};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::thread;
 
-use super::{Node, eventually};
+use super::{HEADER_BYTES, Node, PREFIX_BYTES, eventually, first_frame};
 
-/// Length and checksum at the beginning of the first frame.
-pub const HEADER_BYTES: usize = 8;
-/// Fields before the first message of a connection: magic, version in two parts, codec.
-pub const PREFIX_BYTES: usize = 13;
 /// Length of a request for the node's identity: its kind and the situation of the dialer. A peer sends more, because it
 /// identifies itself.
 const QUESTION_BYTES: usize = PREFIX_BYTES + 4;
@@ -111,16 +107,6 @@ fn let_through(mut from: TcpStream, peer: u16, held: Held, gate: &Shared) -> io:
         return from.write_all(&answer);
     }
     pass(from, to)
-}
-
-/// Reads the first frame of a connection, with its header.
-pub fn first_frame(from: &mut TcpStream) -> io::Result<Vec<u8>> {
-    let mut frame = vec![0; HEADER_BYTES];
-    from.read_exact(&mut frame)?;
-    let length = u32::from_le_bytes([frame[0], frame[1], frame[2], frame[3]]);
-    frame.resize(HEADER_BYTES + length as usize, 0);
-    from.read_exact(&mut frame[HEADER_BYTES..])?;
-    Ok(frame)
 }
 
 /// Forwards data in both directions until both sides are closed.

@@ -1,24 +1,64 @@
 //! Real processes of `raft-kv`, and clients for them.
+//!
+//! The helpers that know nothing of `raft-kv` are links to those of `raft-threaded`.
 
+#![allow(
+    dead_code,
+    unreachable_pub,
+    unused_imports,
+    reason = "each test file uses its own part of this"
+)]
+
+mod assertions;
 mod authority;
 mod client;
 mod cluster;
+mod counter;
+mod credentials;
+mod crowd;
+mod elections;
+mod folders;
+mod frames;
 mod gate;
 mod http;
+mod mounts;
+mod needs;
 mod node;
+mod ports;
 mod quota;
+mod secrets;
+mod short;
+#[path = "../sizes/mod.rs"]
+pub(crate) mod sizes;
+mod tls;
+mod waiting;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+pub use self::assertions::{Promise, check_names_both};
 pub use self::authority::Authority;
 pub use self::client::{Client, Value, request, shown};
 pub use self::cluster::Cluster;
-pub use self::gate::{Gate, HEADER_BYTES, Held, PREFIX_BYTES, first_frame};
+pub use self::counter::{Counter, add, leader, sum};
+pub use self::credentials::{password_in, shell, start_with_tls};
+pub use self::crowd::crowd;
+pub use self::elections::{
+    LONG_ELECTION_TIMEOUT, SendMachine, elect, network_options, server_options,
+};
+pub use self::folders::{copy, lock_as_other_machine};
+pub use self::frames::{HEADER_BYTES, PREFIX_BYTES, first_frame};
+pub use self::gate::{Gate, Held};
 pub use self::http::{asked, get, metrics_as};
+pub use self::mounts::{
+    FEW_INODES, NO_INODES, fill_file_system, mount_small_disk, own_file_system, take_inodes,
+};
+pub(crate) use self::needs::{lacks_programs, skip_for_lack_of};
 pub use self::node::Node;
+pub use self::ports::{free_port, free_ports};
 pub use self::quota::{limit_memory, says, with_little_memory};
-use super::{PATIENCE, eventually, free_port};
+pub use self::secrets::SECRETS;
+pub use self::waiting::{PATIENCE, eventually};
 
 /// The program under test.
 pub const RAFT_KV: &str = env!("CARGO_BIN_EXE_raft-kv");

@@ -7,8 +7,8 @@ use raft_core::Span;
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 
 use super::client::{Client, Value};
-use super::{RAFT_KV, SMALL_PAGES, eventually, free_port};
-use crate::support::{LONG_ELECTION_TIMEOUT, is_short, short_segment_bytes};
+use super::short::{is_short, short_segment_bytes};
+use super::{LONG_ELECTION_TIMEOUT, RAFT_KV, SMALL_PAGES, eventually, free_port};
 
 /// One node, running or not.
 #[derive(Debug)]

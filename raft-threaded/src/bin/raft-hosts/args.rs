@@ -8,9 +8,7 @@ use std::time::Duration;
 use clap::error::ErrorKind;
 use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 use raft_core::{GroupId, NodeId};
-use raft_threaded::{parse_address, parse_nodes};
-
-use crate::list::{List, list_of};
+use raft_threaded::{List, list_of, parse_address, parse_nodes};
 
 /// The most groups in one argument, so that a mistyped range fails instead of filling the memory.
 const GROUPS_MAX: u64 = 1 << 20;

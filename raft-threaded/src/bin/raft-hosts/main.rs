@@ -8,8 +8,6 @@
 mod args;
 mod connection;
 mod inspect;
-#[path = "../raft-kv/args/list.rs"]
-mod list;
 mod operate;
 mod outcome;
 mod progress;

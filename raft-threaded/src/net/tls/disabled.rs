@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use raft_core::NodeId;
 
-use crate::types::error::StartError;
-use crate::types::status::CertificateStatus;
+use crate::error::StartError;
+use crate::status::CertificateStatus;
 
 pub(crate) enum TlsOptions {}
 
@@ -32,7 +32,7 @@ pub(crate) enum SecretRound {
 }
 
 #[derive(Debug)]
-pub(crate) enum Session {}
+pub(crate) enum TlsSession {}
 
 /// Defines methods with these types of arguments for a type that has no values.
 macro_rules! never_called {
@@ -57,8 +57,8 @@ impl Secret {
 
 impl SecretKey {
     never_called! {
-        dial() -> io::Result<Session>;
-        accept() -> io::Result<Session>;
+        dial() -> io::Result<TlsSession>;
+        accept() -> io::Result<TlsSession>;
         is_asked_for(&[u8]) -> Option<bool>;
     }
 }
@@ -66,19 +66,19 @@ impl SecretKey {
 impl Keys {
     never_called! {
         status() -> CertificateStatus;
-        dial(NodeId) -> io::Result<Session>;
-        inquire() -> io::Result<Session>;
-        accept_peer() -> io::Result<Session>;
-        accept_client() -> io::Result<Session>;
+        dial(NodeId) -> io::Result<TlsSession>;
+        inquire() -> io::Result<TlsSession>;
+        accept_peer() -> io::Result<TlsSession>;
+        accept_client() -> io::Result<TlsSession>;
     }
 }
 
-pub(crate) fn client_session(_ca: &Path, _host: &str) -> io::Result<Session> {
+pub(crate) fn client_session(_ca: &Path, _host: &str) -> io::Result<TlsSession> {
     let sentence = "this program was built without the feature `tls`";
     Err(io::Error::new(ErrorKind::Unsupported, sentence))
 }
 
-impl Session {
+impl TlsSession {
     never_called! {
         read(&mut impl Read, &mut [u8]) -> io::Result<usize>;
         write(&mut impl Write, &[IoSlice<'_>]) -> io::Result<usize>;

@@ -35,11 +35,11 @@ use self::certificates::{earliest_end, fingerprint, roots_of, start_of};
 use self::pem::{read_certificates, read_key};
 pub(crate) use self::secret::SecretKey;
 pub use self::secret::{Secret, SecretError, SecretRound};
-pub(crate) use self::session::Session;
+pub(crate) use self::session::TlsSession;
 use self::session::{PeerRefusal, explain, explain_at_port, explain_to_client, plain_name};
-use crate::base::watched_file::{Reloaded, Source};
-use crate::types::error::StartError;
-use crate::types::status::CertificateStatus;
+use crate::error::StartError;
+use crate::net::watched_file::{Reloaded, Source};
+use crate::status::CertificateStatus;
 
 /// The files with a node's keys and certificates, in PEM format. A change is loaded within a second, and applies to
 /// new connections.
@@ -293,18 +293,18 @@ impl Keys {
         }
     }
 
-    pub(crate) fn dial(&self, node: NodeId) -> io::Result<Session> {
+    pub(crate) fn dial(&self, node: NodeId) -> io::Result<TlsSession> {
         let Configs { dials, refused, .. } = self.configs();
         with_peer(ClientConnection::new(dials, name_of(node)), refused)
     }
 
     /// Creates a session with any node. Its id is checked after it has answered.
-    pub(crate) fn inquire(&self) -> io::Result<Session> {
+    pub(crate) fn inquire(&self) -> io::Result<TlsSession> {
         let connection = ClientConnection::new(self.configs().inquires, name_of(NodeId(0)));
-        connection.map(Session::new).map_err(explain)
+        connection.map(TlsSession::new).map_err(explain)
     }
 
-    pub(crate) fn accept_peer(&self) -> io::Result<Session> {
+    pub(crate) fn accept_peer(&self) -> io::Result<TlsSession> {
         let configs = self.configs();
         with_peer(
             ServerConnection::new(configs.accepts_peers),
@@ -312,9 +312,9 @@ impl Keys {
         )
     }
 
-    pub(crate) fn accept_client(&self) -> io::Result<Session> {
+    pub(crate) fn accept_client(&self) -> io::Result<TlsSession> {
         let connection = ServerConnection::new(self.configs().accepts_clients);
-        let mut session = connection.map(Session::new).map_err(explain)?;
+        let mut session = connection.map(TlsSession::new).map_err(explain)?;
         session.explain = explain_at_port;
         Ok(session)
     }
@@ -324,14 +324,14 @@ impl Keys {
 fn with_peer(
     connection: Result<impl Into<Connection>, rustls::Error>,
     refusals: Arc<PeerRefusal>,
-) -> io::Result<Session> {
-    let mut session = connection.map(Session::new).map_err(explain)?;
+) -> io::Result<TlsSession> {
+    let mut session = connection.map(TlsSession::new).map_err(explain)?;
     session.refusals = Some(refusals);
     Ok(session)
 }
 
 /// Creates the session of a client that authenticates the server by an authority and a host name.
-pub(crate) fn client_session(ca: &Path, host: &str) -> io::Result<Session> {
+pub(crate) fn client_session(ca: &Path, host: &str) -> io::Result<TlsSession> {
     let invalid = |error: String| io::Error::new(ErrorKind::InvalidInput, error);
     let roots = read_certificates(ca).and_then(|authorities| roots_of(&authorities));
     let roots = roots.map_err(|error| invalid(format!("{}: {error}", ca.display())))?;
@@ -354,7 +354,7 @@ pub(crate) fn client_session(ca: &Path, host: &str) -> io::Result<Session> {
     let host = ServerName::try_from(host.to_string())
         .map_err(|_| invalid(format!("{host} is not a valid name for a certificate")))?;
     let connection = ClientConnection::new(Arc::new(config), host);
-    let mut session = connection.map(Session::new).map_err(explain)?;
+    let mut session = connection.map(TlsSession::new).map_err(explain)?;
     session.explain = explain_to_client;
     Ok(session)
 }
@@ -558,7 +558,7 @@ mod tests {
         files.certify(&files.issuer, "raft-node-1", 4000, 1);
         let keys = files.options.keys(Some(NodeId(1))).unwrap();
         let session = keys.dial(NodeId(2)).unwrap();
-        let refuse = |session: &Session| {
+        let refuse = |session: &TlsSession| {
             let refusals = session.refusals.as_ref().unwrap();
             refusals.note(AlertDescription::CertificateExpired);
         };

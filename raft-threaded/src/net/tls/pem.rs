@@ -8,7 +8,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tracing::warn;
 
-use crate::base::text;
+use crate::text;
 
 const BEGIN: &str = "-----BEGIN ";
 /// Remains of a block whose first line is missing or damaged.

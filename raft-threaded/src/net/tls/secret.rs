@@ -6,11 +6,10 @@
 //! Invariant: a stranger sees the public key, and neither sends nor receives any data.
 
 use std::collections::BTreeSet;
-use std::fmt;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::sync::Arc;
+use std::{fmt, io};
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{AlwaysResolvesClientRawPublicKeys, Resumption};
@@ -25,8 +24,8 @@ use rustls::{
 };
 
 use super::provider;
-use super::session::Session;
-use crate::base::text::{read_text, trimmed};
+use super::session::TlsSession;
+use crate::text::{read_text, trimmed};
 
 const SECRET_BYTES: usize = 32;
 /// Random bytes have fewer different values in less than one of 2⁵⁰ secrets.
@@ -216,13 +215,13 @@ impl SecretKey {
         })
     }
 
-    pub(crate) fn dial(&self) -> io::Result<Session> {
+    pub(crate) fn dial(&self) -> io::Result<TlsSession> {
         let connection = ClientConnection::new(Arc::clone(&self.dials), self.name.clone());
-        Session::with_secret(connection)
+        TlsSession::with_secret(connection)
     }
 
-    pub(crate) fn accept(&self) -> io::Result<Session> {
-        Session::with_secret(ServerConnection::new(Arc::clone(&self.accepts)))
+    pub(crate) fn accept(&self) -> io::Result<TlsSession> {
+        TlsSession::with_secret(ServerConnection::new(Arc::clone(&self.accepts)))
     }
 
     /// Returns whether the first bytes of a connection ask for this secret; `None` if there are too

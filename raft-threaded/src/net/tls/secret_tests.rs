@@ -40,7 +40,7 @@ impl Write for End {
 }
 
 /// Lets both sessions send [`DATA`] at once, and returns what each has received.
-fn exchange(mut sessions: [Session; 2]) -> [Vec<u8>; 2] {
+fn exchange(mut sessions: [TlsSession; 2]) -> [Vec<u8>; 2] {
     let mut ends = [End::default(), End::default()];
     let mut received = [Vec::new(), Vec::new()];
     for (session, end) in sessions.iter_mut().zip(&mut ends) {

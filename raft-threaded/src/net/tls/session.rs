@@ -9,10 +9,10 @@ use rustls::server::ParsedCertificate;
 use rustls::{AlertDescription, CertificateError, Connection, InvalidMessage};
 
 use super::name_of;
-use crate::base::advice::Advised;
-use crate::base::clock;
-use crate::base::mutex::lock;
+use crate::error::advice::Advised;
+use crate::mutex::lock;
 use crate::net::certificate_expiry::{EXPIRED, NO_CERTIFICATE};
+use crate::os::clock;
 
 /// The time for which a refusal by a peer is reported. A refused node connects again every second.
 const REFUSAL_REPORTED: Span = Span::from_millis(3_000);
@@ -146,7 +146,7 @@ fn explain_with_secret(error: rustls::Error) -> io::Error {
 
 /// An encrypted connection.
 #[derive(Debug)]
-pub(crate) struct Session {
+pub(crate) struct TlsSession {
     connection: Box<Connection>,
     pub(super) explain: fn(rustls::Error) -> io::Error,
     /// Records refusals of this node's certificate, if the remote end is a peer.
@@ -159,7 +159,7 @@ pub(crate) struct Session {
     is_refused: bool,
 }
 
-impl Session {
+impl TlsSession {
     pub(super) fn new(connection: impl Into<Connection>) -> Self {
         Self {
             connection: Box::new(connection.into()),

@@ -17,12 +17,12 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 use super::RemoteClient;
-use crate::base::clock::{self, after};
+use crate::error::remote::RemoteError;
+use crate::membership::{Joiner, MemberRole};
+use crate::os::clock::{self, after};
 use crate::remote::options::RemoteOptions;
 use crate::storage::folder::backup::{BackupError, save_backup, save_export};
 use crate::storage::folder::recordings::{RecordError, save_recording};
-use crate::types::membership::{Joiner, MemberRole};
-use crate::types::remote_error::RemoteError;
 
 /// The status of a node in another process. The fields are those of [`ServerStatus`](crate::ServerStatus).
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]

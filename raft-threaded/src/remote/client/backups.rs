@@ -13,9 +13,8 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, DirEntry, File};
-use std::io;
 use std::path::{Path, PathBuf};
-use std::thread;
+use std::{io, thread};
 
 use raft_core::collections::{IdMap, set_of, sort, sort_by_key};
 use raft_core::groups::{GroupHosts, GroupInfo, Procedure, ProcedureError, Report};
@@ -26,15 +25,15 @@ use tracing::warn;
 use super::admin::RemoteAdmin;
 use super::hosts::RemoteHosts;
 use super::jobs::{Upload, after_effects, unexpected};
-use crate::base::channel::unbounded;
-use crate::base::random::random;
+use crate::error::ClientError;
+use crate::error::admin::AdminError;
+use crate::error::host::HostError;
 use crate::host::admin::{Operator, require_complete};
+use crate::os::random::random;
 use crate::remote::jobs::{Job, Outcome};
 use crate::storage::disk::file::FileDisk;
 use crate::storage::disk::new_file::NewFile;
-use crate::types::admin_error::AdminError;
-use crate::types::error::ClientError;
-use crate::types::host_error::HostError;
+use crate::threads::channel::unbounded;
 
 const MANIFEST: &str = "groups.json";
 const PARTIAL_MANIFEST: &str = "groups.partial.json";

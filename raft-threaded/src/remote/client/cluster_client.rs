@@ -12,9 +12,9 @@ use serde::Serialize;
 use tracing::warn;
 
 use super::{AsyncRemoteClient, RemoteClient, plain, positioned, stale};
-use crate::base::clock;
-use crate::base::timer::Timer;
-use crate::server::client::pending::Pending;
+use crate::client::pending::Pending;
+use crate::os::clock;
+use crate::threads::timer::Timer;
 
 impl<S> ClusterClient<S> for AsyncRemoteClient<S>
 where

@@ -15,21 +15,20 @@ use crossbeam_channel::{Receiver, TryRecvError};
 use mio::net::TcpStream;
 use mio::{Events, Poll};
 use raft_core::remote::{Client, ClientInput, ClientOutput, LinkError, LinkId};
-use raft_core::{Bytes, RequestId, Time};
+use raft_core::{Bytes, RequestId, Span, Time};
 
 use super::handle::{Caller, Submission};
-use crate::base::channel;
-use crate::base::clock::{self, span};
-use crate::base::inbox::Wakeup;
-use crate::base::threads::spawn;
 use crate::net::dial::dial;
 use crate::net::dns::TimeLimit;
 use crate::net::password::Password;
 use crate::net::socket_options::{give_up, keep_alive};
 use crate::net::stream::Stream;
+use crate::os::clock;
 use crate::remote::options::RemoteOptions;
 use crate::remote::socket::{READ_BYTES, Socket, links_of};
 use crate::remote::waiting::{EVENTS_MAX, wait};
+use crate::threads::inbox::Wakeup;
+use crate::threads::{channel, spawn};
 
 /// The reads from one socket in a turn. The second usually finds nothing, which saves another turn.
 const READS: usize = 2;
@@ -144,7 +143,9 @@ impl Driver {
                     task,
                     caller,
                 }) => {
-                    let request = self.client.ask(self.now, group, task, span(caller.timeout));
+                    let request =
+                        self.client
+                            .ask(self.now, group, task, Span::from(caller.timeout));
                     self.callers.insert(request, caller);
                 }
                 Err(TryRecvError::Empty) => return,

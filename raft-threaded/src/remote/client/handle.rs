@@ -19,15 +19,14 @@ use raft_core::replica::MachineFailure;
 use tracing::error;
 
 use super::event_loop::Driver;
-use crate::base::channel;
-use crate::base::inbox::Wakeup;
-use crate::base::mutex::lock;
-use crate::base::serving::Service;
-use crate::base::slot::Outcome;
-use crate::base::threads::spawn;
+use crate::error::remote::RemoteError;
+use crate::mutex::lock;
 use crate::remote::options::RemoteOptions;
 use crate::remote::socket::WAKER;
-use crate::types::remote_error::RemoteError;
+use crate::threads::inbox::Wakeup;
+use crate::threads::serving::Service;
+use crate::threads::slot::Outcome;
+use crate::threads::{channel, spawn};
 
 /// The maximum time for which dropping the last client waits for the end of its sessions.
 const DROP_WAIT: Duration = Duration::from_millis(200);

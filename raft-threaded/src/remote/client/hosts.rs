@@ -11,12 +11,12 @@ use raft_core::{GroupId, NodeId};
 
 use super::jobs::{JobClient, unexpected};
 use super::{FirstHost, RemoteClient};
+use crate::error::admin::AdminError;
+use crate::error::remote::RemoteError;
 use crate::host::admin::HostAdmin;
 use crate::remote::jobs::{Job, Outcome};
 use crate::remote::options::RemoteOptions;
-use crate::types::admin_error::AdminError;
-use crate::types::host_status::GroupTroubles;
-use crate::types::remote_error::RemoteError;
+use crate::status::host::GroupTroubles;
 
 /// A client of all groups of some hosts, with one thread and one connection to each host.
 ///

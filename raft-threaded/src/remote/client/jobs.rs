@@ -17,15 +17,15 @@ use raft_core::remote::internal::{JOB_GROUP, JobFollower, JobStep};
 use raft_core::{GroupId, NodeId};
 
 use super::RemoteClient;
-use crate::base::channel::unbounded;
-use crate::base::clock;
-use crate::base::random::random;
+use crate::error::ClientError;
+use crate::error::admin::AdminError;
+use crate::error::host::HostError;
+use crate::error::remote::RemoteError;
 use crate::host::admin::Operator;
+use crate::os::clock;
+use crate::os::random::random;
 use crate::remote::jobs::{Job, JobError, Outcome, Request, State, VERSION};
-use crate::types::admin_error::AdminError;
-use crate::types::error::ClientError;
-use crate::types::host_error::HostError;
-use crate::types::remote_error::RemoteError;
+use crate::threads::channel::unbounded;
 
 /// The size of a part of an upload. It is halved while the port refuses it, whose `request_bytes_max` may be lower.
 const PART_BYTES_MAX: u64 = 256 << 10;

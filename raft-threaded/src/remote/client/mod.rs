@@ -20,20 +20,19 @@ use std::time::Duration;
 
 use raft_core::remote::{Client, ClientOptions, Reply, Task, TaskError};
 use raft_core::replica::{Command, Filter, Position, Stale, StateMachine};
-use raft_core::{Consistency, GroupId};
+use raft_core::{Consistency, GroupId, Span};
 use serde::Serialize;
 
 use self::handle::{Answered, Caller, Done, FromTaskError, Handle, Submission};
 use self::watch::Remote;
 use super::options::RemoteOptions;
-use crate::base::clock::span;
-use crate::base::serving::WOULD_DEADLOCK;
-use crate::base::slot::Slot;
-use crate::server::client::pending::Pending;
-use crate::server::client::watch::Watch;
-use crate::types::address::parse_address;
-use crate::types::remote_error::RemoteError;
-use crate::types::retry::jitter;
+use crate::address::parse_address;
+use crate::client::pending::Pending;
+use crate::client::watch::Watch;
+use crate::error::remote::RemoteError;
+use crate::error::retry::jitter;
+use crate::threads::serving::WOULD_DEADLOCK;
+use crate::threads::slot::Slot;
 
 /// A client of a replicated state machine in other processes, see
 /// [`Server::serve_clients`](crate::Server::serve_clients).
@@ -137,7 +136,7 @@ impl<S> RemoteClient<S> {
         core_options.host_cluster = options.host_cluster;
         core_options.follows_recovery = options.follows_recovery;
         core_options.spreads_groups = first_host == FirstHost::ByGroup;
-        core_options.patience = span(options.patience);
+        core_options.patience = Span::from(options.patience);
         let client =
             Client::new(core_options, jitter()).map_err(|error| RemoteError::of(error, timeout))?;
         let driver = Handle::start(client, options).map_err(|error| {
@@ -356,37 +355,9 @@ impl<S: StateMachine> RemoteClient<S> {
         S: 'static,
         F: FnOnce(Result<S::Reply, RemoteError>) + Send + 'static,
     {
-        self.start(Task::command(command), plain::<S>, done)
-    }
-
-    /// Answers a query without waiting, like [`RemoteClient::submit`].
-    ///
-    /// # Errors
-    ///
-    /// As [`RemoteClient::submit`].
-    pub fn submit_query<F>(
-        &self,
-        consistency: Consistency,
-        query: &S::Query,
-        done: F,
-    ) -> Result<(), RemoteError>
-    where
-        S: 'static,
-        S::Query: Serialize,
-        F: FnOnce(Result<S::Reply, RemoteError>) + Send + 'static,
-    {
-        self.start(Task::query(consistency, query), plain::<S>, done)
-    }
-
-    /// Starts a request. The thread that serves all clones decodes the reply with `read`, and calls `done`.
-    fn start<F>(&self, task: Task, read: Read<S::Reply>, done: F) -> Result<(), RemoteError>
-    where
-        S: 'static,
-        F: FnOnce(Result<S::Reply, RemoteError>) + Send + 'static,
-    {
         let timeout = self.timeout;
-        let done = move |result| done(finish(result, read, timeout));
-        self.ask(task, Box::new(done))
+        let done = move |result| done(finish(result, plain::<S>, timeout));
+        self.ask(Task::command(command), Box::new(done))
             .map_err(|error| RemoteError::of(error, Duration::ZERO))
     }
 }

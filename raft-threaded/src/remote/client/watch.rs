@@ -10,9 +10,9 @@ use raft_core::remote::{Reply, Subscriber};
 use raft_core::replica::{Filter, Position};
 
 use super::RemoteClient;
-use crate::server::client::pending::Pending;
-use crate::server::client::watch::{Fetched, Source, WatchError};
-use crate::types::remote_error::RemoteError;
+use crate::client::pending::Pending;
+use crate::client::watch::{Fetched, Source, WatchError};
+use crate::error::remote::RemoteError;
 
 /// A poll that is under way.
 struct Polled {
@@ -96,8 +96,8 @@ mod tests {
     use raft_core::{ClusterId, GroupId, Index};
 
     use super::*;
-    use crate::base::slot::Slot;
     use crate::remote::options::RemoteOptions;
+    use crate::threads::slot::Slot;
 
     /// The servers refused the poll that was sent in advance, while a password was replaced. The program got that refusal long after
     /// it had passed, and gave the subscriber up.

@@ -24,23 +24,22 @@ use tracing::warn;
 
 use super::backend::{Owner, Replicas};
 use super::jobs::Jobs;
-use crate::base::channel;
-use crate::base::clock;
-use crate::base::descriptors;
-use crate::base::inbox::Wakeup;
-use crate::base::log_limit::LogLimit;
-use crate::base::threads::spawn;
-use crate::net::listener::{Listener, accept, listen};
-use crate::net::security::{Security, check_client_port, check_password};
-use crate::net::socket_options::{limit_unsent, prepare_client};
+use crate::client::futures::AsyncClient;
+use crate::error::StartError;
+use crate::log_limit::LogLimit;
+use crate::net::Acceptor;
+use crate::net::listener::{Listener, listen};
+use crate::net::security::{check_client_port, check_password};
+use crate::net::socket_options::limit_unsent;
+use crate::os::{clock, descriptors};
+use crate::ports::{Counts, Open, Ports};
 use crate::remote::options::ClientPort;
 use crate::remote::socket::{LISTENER, READ_BYTES, Socket, WAKER, links_of};
 use crate::remote::waiting::{EVENTS_MAX, wait};
 use crate::runtime::group::SendMachine;
 use crate::runtime::hosted::addresses::HostNews;
-use crate::server::client::futures::AsyncClient;
-use crate::server::ports::{Counts, Open, Ports};
-use crate::types::error::StartError;
+use crate::threads::inbox::Wakeup;
+use crate::threads::{channel, spawn};
 
 /// Pause after `accept` failed, usually because there are too many open files.
 const PAUSE: Span = Span::from_millis(200);
@@ -74,7 +73,7 @@ pub(super) struct Driver<S: StateMachine> {
     port: Port,
     /// The passwords and the way to the replicas, which another thread owns.
     pub(super) replicas: Replicas<S>,
-    security: Security,
+    acceptor: Acceptor,
     poll: Poll,
     listener: Listener,
     /// When to accept connections next; `None` while none is waiting.
@@ -153,7 +152,7 @@ impl<S: SendMachine<Query: Serialize + DeserializeOwned>> Driver<S> {
             other_hosts: limits.host_cluster.is_none().then_some(0),
             port: Port::new(limits),
             replicas,
-            security: ports.security.clone(),
+            acceptor: Acceptor(ports.security.clone()),
             poll,
             listener,
             accept_at: Some(Time(0)),
@@ -352,7 +351,7 @@ impl<S: SendMachine<Query: Serialize + DeserializeOwned>> Driver<S> {
         };
         let mut on_reserve = 0;
         while self.accept_at.is_some_and(|at| at <= self.now) && on_reserve < ON_RESERVE_PER_TURN {
-            match accept(&self.listener) {
+            match self.listener.accept() {
                 Ok(Some((socket, from))) => {
                     let link = if descriptors::is_reserved(&socket, peers) {
                         on_reserve += 1;
@@ -380,10 +379,9 @@ impl<S: SendMachine<Query: Serialize + DeserializeOwned>> Driver<S> {
 
     /// Sets the options of a new connection, prepares its TLS handshake if the port encrypts, and registers it with the poller.
     fn set_up(&mut self, link: LinkId, socket: TcpStream, from: SocketAddr) -> io::Result<()> {
-        prepare_client(&socket)?;
         // The connection also works without the limit.
         let _ = limit_unsent(&socket, UNSENT_BYTES);
-        let stream = self.security.accept_client(socket)?;
+        let stream = self.acceptor.accept(socket)?;
         let peer = Peer {
             socket: Socket::new(stream, self.poll.registry(), link)?,
             from,

@@ -17,17 +17,17 @@ use raft_core::groups::{Procedure, ProcedureError, Report};
 use raft_core::{ClusterId, GroupId, Span, Time};
 use tracing::info;
 
-use crate::base::channel::{Receiver, Sender, bounded};
-use crate::base::clock;
-use crate::base::mutex::lock;
-use crate::base::threads::spawn;
+use crate::error::ClientError;
+use crate::error::admin::AdminError;
 use crate::host::handle::HostHandle;
+use crate::mutex::lock;
+use crate::os::clock;
 use crate::remote::jobs::{Job, JobError, Outcome, Request, State};
 use crate::runtime::group::SendMachine;
+use crate::status::host::GroupTroubles;
 use crate::storage::disk::new_file::NewFile;
-use crate::types::admin_error::AdminError;
-use crate::types::error::ClientError;
-use crate::types::host_status::GroupTroubles;
+use crate::threads::channel::{Receiver, Sender, bounded};
+use crate::threads::spawn;
 
 /// The most jobs of one port that run, or whose results wait.
 const JOBS_MAX: usize = 64;

@@ -1,16 +1,16 @@
 //! The requests of remote administrators, on the server's side.
 //!
-//! These conversions run on the thread of the port: `execution` before an order goes to the replica's thread, and `response` or
+//! These conversions run on the thread of the port: `execution` before an order goes to the driving thread, and `response` or
 //! `failure` when its result has come back.
 
 use raft_core::remote::{self, AdminRequest, Response};
 use raft_core::replica::RequestError;
 use raft_core::{ChangeRefusal, IdentityRefusal, Outcome, Rejection, TransferRefusal};
 
+use crate::error::ClientError;
+use crate::error::retry::Failure;
+use crate::membership::{Joiner, MemberRole};
 use crate::runtime::request::{AdminOp, AdminOutcome, LeaderOp, LocalOp, MemberOp};
-use crate::types::error::ClientError;
-use crate::types::membership::{Joiner, MemberRole};
-use crate::types::retry::Failure;
 
 /// The way in which a node carries out an order.
 pub(super) enum Execution {

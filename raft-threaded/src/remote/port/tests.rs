@@ -17,7 +17,7 @@ use crate::remote::client::RemoteClient;
 use crate::remote::options::{ClientPort, RemoteOptions};
 use crate::server::Server;
 use crate::server::network::{Network, NetworkOptions};
-use crate::types::status::ServerStatus;
+use crate::status::ServerStatus;
 
 /// Counts the bytes of its commands, and answers a query with as many bytes as it asks for.
 #[derive(Default)]

@@ -1,31 +1,34 @@
 //! Administrative requests to a node: leadership, versions and its own store.
 
 use bytes::Bytes;
-use raft_core::replica::{Admin, SnapshotRefusal};
-use raft_core::{ClusterId, Input, Outcome, RequestId, RoleKind, StorageId};
+use raft_core::replica::{Admin, ReplicaInput, SnapshotRefusal};
+use raft_core::{ClusterId, Input, Outcome, RequestId, RoleKind, StorageId, Time};
 
 use super::{Group, SendMachine};
-use crate::base::clock::since_1970;
-use crate::base::random::random;
+use crate::error::ClientError;
+use crate::error::orders::leave_error;
+use crate::membership::Move;
+use crate::os::clock::since_1970;
+use crate::os::random::random;
 use crate::runtime::front::Front;
 use crate::runtime::main_loop::io::Io;
 use crate::runtime::report::incidents::occasion;
-use crate::runtime::request::{AdminOp, AdminOutcome, LeaderOp, LocalOp, Setting};
+use crate::runtime::request::{AdminOp, AdminOutcome, LeaderOp, LocalOp};
+use crate::storage::copies::BackupWork;
 use crate::storage::export::is_export;
-use crate::storage::snapshots::Work;
-use crate::types::error::ClientError;
-use crate::types::membership::Move;
 
 impl<S: SendMachine, F: Front<S>> Group<'_, S, F> {
-    pub(super) fn on_admin(&mut self, io: &mut Io, request: RequestId, op: AdminOp) {
+    /// Adds an order to the log and the history.
+    pub(crate) fn note_order(&mut self, io: &Io, request: RequestId, op: &AdminOp) {
         let view = io.view(self.replica.status());
         let client = self.state.front.client_of(request);
-        let text = self
-            .state
-            .reporter
-            .audit
-            .note_order(&view, request, &op, client);
-        self.state.reporter.note_order(io.now, text);
+        let reporter = &mut self.state.reporter;
+        let text = reporter.audit.note_order(&view, request, op, client);
+        reporter.note_order(io.now, text);
+    }
+
+    pub(super) fn on_admin(&mut self, io: &mut Io, request: RequestId, op: AdminOp) {
+        self.note_order(io, request, &op);
         let begun = match op {
             AdminOp::Members(op) => self.change_members(io, request, op),
             AdminOp::Leader(op) => return self.change_leader(io, request, &op),
@@ -42,7 +45,7 @@ impl<S: SendMachine, F: Front<S>> Group<'_, S, F> {
 
     /// Passes a request for the leader to the node. It is rejected if the leader is known but not connected:
     /// its answer might not arrive for minutes, and the outcome would then be unknown.
-    pub(super) fn ask_leader(&mut self, io: &mut Io, request: RequestId, input: Input) {
+    pub(super) fn ask_leader(&mut self, io: &Io, request: RequestId, input: Input) {
         match self.out_of_reach(io) {
             Some(rejection) => self.finished(io, request, Err(rejection.into())),
             None => self.input(io.now, input),
@@ -51,7 +54,8 @@ impl<S: SendMachine, F: Front<S>> Group<'_, S, F> {
 
     /// Returns the latest calls of the node as the pieces of a file; none if there is no recording.
     fn recording(&self, reason: &str) -> Vec<Bytes> {
-        let pieces = self.replica.recording(&occasion(reason));
+        let pieces = self.replica.recording(&occasion(reason), Time(0));
+        let pieces = pieces.map(|(_, pieces)| pieces);
         pieces.unwrap_or_default()
     }
 
@@ -88,10 +92,12 @@ impl<S: SendMachine, F: Front<S>> Group<'_, S, F> {
         match op {
             LocalOp::Init { node, address } => {
                 let address = parse_address(io, &address)?;
-                self.create_cluster(io, request, Move { node, address }, false)?;
+                self.create_cluster(io, request, Move { node, address })?;
             }
             LocalOp::Solo { expect, force } => {
-                force.check(Admin::check_solo(&status))?;
+                force
+                    .check(Admin::check_solo(&status))
+                    .map_err(leave_error)?;
                 let input = Input::Solo {
                     request,
                     expect: expect.unwrap_or(status.identity.cluster),
@@ -102,7 +108,9 @@ impl<S: SendMachine, F: Front<S>> Group<'_, S, F> {
                 self.input(io.now, input);
             }
             LocalOp::Reset(force) => {
-                force.check(Admin::check_reset(&status))?;
+                force
+                    .check(Admin::check_reset(&status))
+                    .map_err(leave_error)?;
                 let store = StorageId(draw()?);
                 self.input(io.now, Input::Reset { request, store });
             }
@@ -114,23 +122,17 @@ impl<S: SendMachine, F: Front<S>> Group<'_, S, F> {
             LocalOp::ReadSnapshot(id, offset) if is_export(id) => {
                 self.read_export(io, request, id, offset)
             }
-            LocalOp::ReadSnapshot(id, offset) => {
-                self.state.copies.push(Work::Copy(request, id, offset))
-            }
+            LocalOp::ReadSnapshot(id, offset) => self
+                .state
+                .copies
+                .push(BackupWork::Copy(request, id, offset)),
             LocalOp::Record => {
                 let pieces = self.recording("an operator asked for it");
                 self.answer_admin(io, request, Ok(AdminOutcome::Recorded(pieces)));
             }
             LocalOp::History(number) => self.read_history(io, request, number)?,
             LocalOp::Set(setting) => {
-                match setting {
-                    Setting::WholeCommands => self.replica.record_commands(),
-                    Setting::CompareInterval(interval) => self.replica.compare_states(interval),
-                    Setting::EventBytes(bytes) => self.replica.keep_events(bytes),
-                    Setting::SnapshotDistanceFactor(factor) => {
-                        self.replica.scale_snapshot_distance(factor)
-                    }
-                }
+                self.replica.report(io.now, ReplicaInput::Set(setting));
                 self.answer_admin(io, request, Ok(AdminOutcome::Set));
             }
         }
@@ -144,6 +146,6 @@ pub(super) fn parse_address(io: &Io, address: &str) -> Result<String, ClientErro
     parsed.map_err(|error| ClientError::address(address, error))
 }
 
-pub(super) fn draw() -> Result<u128, ClientError> {
+pub(crate) fn draw() -> Result<u128, ClientError> {
     random().map_err(|_| ClientError::NoRandomness)
 }

@@ -2,25 +2,26 @@
 
 use bytes::Bytes;
 use crossbeam_channel::TrySendError;
+use raft_core::engine::AskError;
 use raft_core::groups::ReplicaId;
 use raft_core::remote::{Response, Work};
-use raft_core::replica::StateMachine;
-use raft_core::{ClusterId, NodeId, PeerList, RequestId};
+use raft_core::replica::{Position, ReplicaInput, StateMachine};
+use raft_core::{ClusterId, PeerList, RequestId};
 
 use super::machine_calls::Inspect;
-use super::membership::Asked;
 use super::publisher::Update;
 use super::replies::{Completion, Waiter};
 use super::{Group, SendMachine};
-use crate::base::inbox::Outlet;
-use crate::base::serving::Service;
+use crate::error::ClientError;
+use crate::error::peers::PeersError;
 use crate::runtime::front::Front;
 use crate::runtime::leadership::Subscriber;
 use crate::runtime::main_loop::io::Io;
 use crate::runtime::request::{AdminOutcome, Request};
-use crate::types::error::ClientError;
-use crate::types::peers_error::PeersError;
-use crate::types::status::ServerStatus;
+use crate::status::ServerStatus;
+use crate::threads::inbox::Outlet;
+use crate::threads::serving::Service;
+use crate::transport::Reported;
 
 /// A call from another thread.
 pub(crate) enum Call<S: StateMachine> {
@@ -33,38 +34,28 @@ pub(crate) enum Call<S: StateMachine> {
     InCluster(ClusterId, Request<S>, Waiter<S::Reply>),
     /// Call a function with the state machine.
     Inspect(Inspect<S>),
-    /// Continue with an administrative request after this node, then in this cluster, has asked others for their identity.
-    Asked(RequestId, ClusterId, Asked),
     /// Answer a request with these pieces of the history.
     Read(RequestId, Vec<Bytes>),
     /// Return the status.
     Status(Completion<ServerStatus>),
     /// Report changes of leadership from now on.
     ReportLeadership(Subscriber),
-    /// Return the next update for subscribers.
-    Publish(Completion<Update>),
+    /// Return the next update for subscribers, whose copy of the events ends at this position.
+    Publish(Option<Position>, Completion<Update>),
     /// Tell the other members this address of a client port.
     Advertise(String),
-    /// Work with the list of peers, which only servers have.
-    Formation(FormationCall),
+    /// Work with other nodes outside of consensus, which only servers have.
+    Peers(PeersCall),
     /// Shut down cleanly.
     Shutdown,
 }
 
-/// A call about the list of peers.
-pub(crate) enum FormationCall {
+/// A call about other nodes.
+pub(crate) enum PeersCall {
     /// Use this list from now on.
     Begin(PeerList, Completion<Result<(), PeersError>>),
-    /// Continue with the reports of the listed nodes.
-    Answered(Answers),
-}
-
-/// The result of one round of questions to the listed nodes.
-#[derive(Default)]
-pub(crate) struct Answers {
-    pub(crate) reports: Vec<(NodeId, Vec<u8>)>,
-    /// The nodes without a report, each with a sentence that has its address and the cause.
-    pub(crate) failures: Vec<(NodeId, String)>,
+    /// Continue with the answer to the question with this id.
+    Answered(u64, Box<Result<Reported, AskError>>),
 }
 
 /// A call, and the replica that it is for.
@@ -118,20 +109,24 @@ impl<S: SendMachine, F: Front<S>> Group<'_, S, F> {
             }
             Call::Remote(work, done) => self.on_work(io, *work, done),
             Call::Inspect(inspect) => self.state.reads.inspections.push(inspect),
-            Call::Asked(request, cluster, asked) => self.on_asked(io, request, cluster, asked),
             Call::Read(request, pieces) => {
                 self.answer_admin(io, request, Ok(AdminOutcome::Recorded(pieces)))
             }
             Call::Status(answer) => {
-                let served = self.state.front.served();
+                let served = self.state.front.status();
                 let replica = (&*self.replica).into();
-                let process = io.status(self.state.needed_bytes);
+                let process = io.status(self.replica.diagnostics().needed_bytes);
                 answer.end(Ok(self.state.reporter.status(process, replica, served)));
             }
             Call::ReportLeadership(subscriber) => self.state.leadership.add(subscriber),
-            Call::Publish(answer) => self.state.publisher.waiting = Some(answer),
-            Call::Advertise(address) => self.replica.advertise(io.now, address),
-            Call::Formation(_) => unreachable!("a server takes these calls itself"),
+            Call::Publish(received, answer) => {
+                self.state.publisher.received = received;
+                self.state.publisher.waiting = Some(answer);
+            }
+            Call::Advertise(address) => self
+                .replica
+                .report(io.now, ReplicaInput::ClientAddress(address)),
+            Call::Peers(_) => unreachable!("a server takes these calls itself"),
             Call::Shutdown => io.stopping = Some(Ok(())),
         }
     }

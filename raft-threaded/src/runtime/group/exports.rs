@@ -4,15 +4,16 @@
 
 use std::collections::VecDeque;
 
-use raft_core::replica::SnapshotRefusal;
+use raft_core::replica::{Export, SnapshotRefusal};
 use raft_core::{EntryId, RequestId};
 
 use super::{Group, SendMachine};
 use crate::runtime::front::Front;
+use crate::runtime::group::requests::discard;
 use crate::runtime::main_loop::io::Io;
 use crate::runtime::request::AdminOutcome;
+use crate::storage::copies::BackupWork;
 use crate::storage::export::{ExportReader, abandoned};
-use crate::storage::snapshots::Work;
 
 /// The exports of one replica at a time. Each has a thread and an image; a further one ends the oldest.
 const EXPORTS_MAX: usize = 4;
@@ -35,7 +36,7 @@ impl<S: SendMachine, F: Front<S>> Group<'_, S, F> {
     pub(super) fn read_export(&mut self, io: &Io, request: RequestId, id: EntryId, offset: u64) {
         let exports = &mut self.state.exports;
         if let Some((_, reader)) = exports.begun.iter().find(|(begun, _)| *begun == id) {
-            let work = Work::Export(request, id, reader.clone(), offset);
+            let work = BackupWork::Export(request, id, reader.clone(), offset);
             self.state.copies.push(work);
         } else if offset > 0 {
             let part = AdminOutcome::Part(Err(abandoned().into()));
@@ -55,17 +56,23 @@ impl<S: SendMachine, F: Front<S>> Group<'_, S, F> {
         self.state.has_input = true;
     }
 
-    /// Begins the export for which the state was frozen, if there is one. It is called after each drain.
-    pub(crate) fn begin_export(&mut self, io: &Io) {
-        let Some(&(request, id)) = self.state.exports.waiting.front() else {
-            return;
+    /// Refuses the exports that wait at a replica that has halted. It is called after each drain.
+    #[inline]
+    pub(crate) fn refuse_exports_if_halted(&mut self, io: &Io) {
+        if self.state.exports.is_waiting() && self.replica.status().halted.is_some() {
+            self.begin_export(io, Err(SnapshotRefusal::Halted));
+        }
+    }
+
+    /// Begins the export for which the state was frozen.
+    pub(crate) fn begin_export(
+        &mut self,
+        io: &Io,
+        export: Result<Export<S::Image>, SnapshotRefusal>,
+    ) {
+        let Some((request, id)) = self.state.exports.waiting.pop_front() else {
+            return discard(export);
         };
-        let is_halted = self.replica.status().halted.is_some();
-        let halted = is_halted.then_some(Err(SnapshotRefusal::Halted));
-        let Some(export) = self.replica.take_export().or(halted) else {
-            return;
-        };
-        self.state.exports.waiting.pop_front();
         match export.map(ExportReader::start) {
             Ok(Ok(reader)) => {
                 let begun = &mut self.state.exports.begun;

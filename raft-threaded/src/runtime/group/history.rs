@@ -5,14 +5,14 @@ use raft_core::{Alert, RequestId, Time};
 
 use super::calls::Call;
 use super::{Group, SendMachine};
+use crate::error::{ClientError, StopError};
 use crate::runtime::front::Front;
 use crate::runtime::main_loop::io::Io;
+use crate::runtime::member_state::ABANDONED_AFTER;
 use crate::runtime::report::incidents::{AROUND, Pending, occasion};
 use crate::runtime::report::recorder::Job;
 use crate::runtime::request::AdminOutcome;
 use crate::storage::folder::saved_recordings::Cause;
-use crate::types::error::{ClientError, StopError};
-use crate::types::standing::ABANDONED_AFTER;
 
 impl<S: SendMachine, F: Front<S>> Group<'_, S, F> {
     /// Looks at the node, and passes on what is new.
@@ -21,7 +21,7 @@ impl<S: SendMachine, F: Front<S>> Group<'_, S, F> {
         let now = io.now;
         let view = io.view(self.replica.status());
         let troubles = self.replica.troubles(now, ABANDONED_AFTER);
-        let no_room = self.state.front.served().no_room;
+        let no_room = self.state.front.status().no_room;
         self.state
             .reporter
             .update_journal(&view, &troubles, no_room);
@@ -86,7 +86,7 @@ impl<S: SendMachine, F: Front<S>> Group<'_, S, F> {
             return None;
         }
         let since = Time(since.0.saturating_sub(AROUND.0));
-        let (start, pieces) = self.replica.recording_since(&occasion(reason), since)?;
+        let (start, pieces) = self.replica.recording(&occasion(reason), since)?;
         Some(Job::Save(cause, start, pieces))
     }
 

@@ -2,16 +2,16 @@
 
 use std::any::Any;
 
-use raft_core::replica::{Done, MachineFailure, Replica, Stale, StateMachine, Task};
+use raft_core::replica::{Done, MachineFailure, Stale, StateMachine, Task};
 use raft_core::{Quota, Rejection, RequestId};
 use tracing::warn;
 
 use super::requests::discard;
 use super::{Group, SendMachine};
+use crate::error::ClientError;
 use crate::runtime::front::Front;
 use crate::runtime::main_loop::io::{AnyJob, Io, Job};
 use crate::runtime::request::Answer;
-use crate::types::error::ClientError;
 
 /// Calls that may wait for the state machine beside those of the replica.
 const READS_MAX: usize = 4_096;
@@ -79,11 +79,12 @@ impl<S: SendMachine> AnyJob for MachineJob<S> {
 }
 
 impl<S: SendMachine, F: Front<S>> Group<'_, S, F> {
-    pub(crate) fn due_calls(&mut self) -> Option<Job> {
-        if !self.replica.has_calls() && self.state.reads.is_empty() {
+    /// Returns the job for the task of the latest drain, or else for the reads that wait.
+    pub(crate) fn due_calls(&mut self, task: Option<Task<S>>) -> Option<Job> {
+        if task.is_none() && self.state.reads.is_empty() {
             return None;
         }
-        let task = self.replica.take_task()?;
+        let task = task.or_else(|| self.replica.take_task())?;
         Some(self.job(task))
     }
 
@@ -99,8 +100,7 @@ impl<S: SendMachine, F: Front<S>> Group<'_, S, F> {
 
     pub(crate) fn finish_calls(&mut self, io: &Io, job: &mut MachineJob<S>) {
         self.replica
-            .put_back(io.now, job.done.take().expect("the job has run"));
-        report_overdue_deadline(self.replica);
+            .complete(io.now, job.done.take().expect("the job has run"));
         if job.stale.is_empty() {
             return;
         }
@@ -133,17 +133,5 @@ impl<S: SendMachine, F: Front<S>> Group<'_, S, F> {
                 discard(query);
             }
         }
-    }
-}
-
-/// Warns if the replica has slowed down the entries for a deadline that stays due.
-#[inline]
-pub(crate) fn report_overdue_deadline<S: StateMachine>(replica: &mut Replica<S>) {
-    if let Some(calls) = replica.take_overdue_calls() {
-        warn!(
-            group = replica.identity().group.0,
-            "`next_deadline` of the state machine is still due after {calls} calls of `elapsed`, so further calls are \
-                 slowed down: implement `elapsed`, and let it move or remove the deadline"
-        );
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Read first: [`Group`]. The owner of the replica drains it, and carries out the work for the network and the disk.
 
-mod admin;
+pub(crate) mod admin;
 pub(crate) mod calls;
 mod exports;
 mod history;
@@ -12,28 +12,31 @@ pub(crate) mod publisher;
 pub(crate) mod replies;
 pub(crate) mod requests;
 
+use raft_core::engine::AdminRequest;
 use raft_core::groups::ReplicaId;
-use raft_core::replica::{Admin, Output, Position, Replica, RequestError, StateMachine};
-use raft_core::{Event, Input, Options, Outcome, Restored, Span, Time};
+use raft_core::replica::{
+    MachineFailure, Notice, Output, Position, Replica, ReplicaInput, RequestError, StateMachine,
+};
+use raft_core::{Event, Input, Options, Outcome, RequestId, Restored, Span, Time};
+
+use tracing::warn;
 
 use self::calls::CallOutlet;
 use self::machine_calls::MachineReads;
 use self::publisher::Publisher;
 use self::replies::Waiter;
-use crate::base::request_map::RequestMap;
+use crate::error::ClientError;
 use crate::runtime::front::Front;
 use crate::runtime::leadership::Subscribers;
 use crate::runtime::main_loop::io::Io;
 use crate::runtime::report::Reporter;
 use crate::runtime::report::incidents::Autosave;
 use crate::runtime::request::{AdminOutcome, Answer, RequestIds};
-use crate::storage::snapshots::{CopiedPart, Work};
-use crate::types::error::ClientError;
+use crate::runtime::request_map::RequestMap;
+use crate::storage::copies::{BackupWork, CopiedPart};
 
 /// Maximum number of calls from in-process clients per round.
 pub(crate) const CALLS: usize = 4_096;
-/// How long an attachment waits for a leader.
-const LEADER_TIMEOUT: Span = Span::from_millis(30_000);
 
 /// A state machine that can be sent between threads, with its commands, queries and replies.
 ///
@@ -61,29 +64,28 @@ pub(crate) struct GroupState<S: StateMachine, F> {
     /// Whether a write was accepted since the last input of the node, so that further requests need no check.
     pub(crate) takes_writes: bool,
     pub(crate) ids: RequestIds,
-    waiters: RequestMap<Waiter<S::Reply>>,
+    pub(super) waiters: RequestMap<Waiter<S::Reply>>,
     pub(crate) front: F,
-    pub(crate) admin: Admin,
+    /// An order with addresses, which a server passes to its engine. A host refuses these earlier.
+    pub(crate) order: Option<Box<(RequestId, AdminRequest)>>,
     pub(crate) reporter: Reporter,
     pub(crate) autosave: Autosave,
     pub(crate) leadership: Subscribers,
     pub(crate) publisher: Publisher,
-    /// For threads that query other nodes.
+    /// For threads that work for a request.
     outlet: CallOutlet<S>,
     /// Calls of the state machine that are not the replica's.
     reads: MachineReads<S>,
-    /// Number of administrative requests for which other nodes are being asked for their identity.
-    asking: usize,
     request_timeout: Span,
     /// Whether the log has said that the present call of the state machine hangs.
     is_hanging: bool,
     /// Whether [`Group::input`] was called since the owner cleared this.
     pub(crate) has_input: bool,
     /// Reads of backups, which the owner passes on.
-    pub(crate) copies: Vec<Work<S::Image>>,
+    pub(crate) copies: Vec<BackupWork>,
     pub(crate) exports: exports::Exports,
-    /// The space that must be free before a full disk accepts writes.
-    pub(crate) needed_bytes: Option<u64>,
+    /// The causes of the failed requests whose replies follow.
+    panics: Vec<(RequestId, Box<MachineFailure>)>,
 }
 
 impl<S: StateMachine, F> GroupState<S, F> {
@@ -95,7 +97,7 @@ impl<S: StateMachine, F> GroupState<S, F> {
     ) -> Self {
         Self {
             front,
-            admin: Admin::new(options, LEADER_TIMEOUT),
+            order: None,
             reporter,
             autosave: Autosave::default(),
             leadership: Subscribers::default(),
@@ -104,14 +106,13 @@ impl<S: StateMachine, F> GroupState<S, F> {
             ids: RequestIds::default(),
             waiters: RequestMap::default(),
             reads: MachineReads::default(),
-            asking: 0,
             request_timeout: options.request_timeout,
             is_hanging: false,
             takes_writes: false,
             has_input: false,
             copies: Vec::new(),
             exports: exports::Exports::default(),
-            needed_bytes: None,
+            panics: Vec::new(),
         }
     }
 
@@ -128,8 +129,7 @@ impl<S: StateMachine, F> GroupState<S, F> {
             leadership,
             publisher,
             // The work in these fields belongs to requests, each of which has a waiter.
-            admin: _,
-            asking: _,
+            order: _,
             copies: _,
             exports: _,
             // No client waits in these.
@@ -142,7 +142,7 @@ impl<S: StateMachine, F> GroupState<S, F> {
             request_timeout: _,
             is_hanging: _,
             has_input: _,
-            needed_bytes: _,
+            panics: _,
         } = self;
         let is_followed = !leadership.is_empty() || publisher.is_used(now);
         waiters.is_empty() && reads.is_empty() && !is_followed
@@ -159,16 +159,15 @@ impl<S: StateMachine, F> GroupState<S, F> {
         let Self {
             leadership,
             publisher,
-            admin,
             exports,
             copies,
             reads,
             is_hanging,
             takes_writes,
             has_input,
-            // The replies of the drain itself end these requests, and a call from another thread continues those that ask.
+            // The replies of the drain itself end these requests.
             waiters: _,
-            asking: _,
+            order: _,
             // These hold no work that a drain makes due.
             ids: _,
             front: _,
@@ -176,19 +175,17 @@ impl<S: StateMachine, F> GroupState<S, F> {
             autosave: _,
             outlet: _,
             request_timeout: _,
-            needed_bytes: _,
+            panics: _,
         } = self;
         let has_subscribers = !leadership.is_empty() || publisher.waiting.is_some();
-        let has_orders =
-            admin.next_deadline().is_some() || exports.is_waiting() || !copies.is_empty();
+        let has_orders = exports.is_waiting() || !copies.is_empty();
         let has_flags_to_clear = *is_hanging || *takes_writes || *has_input;
         has_subscribers || has_orders || !reads.is_empty() || has_flags_to_clear
     }
 
-    /// Returns the earliest deadline of its administration and its subscribers.
+    /// Returns the earliest deadline of its subscribers.
     pub(crate) fn next_deadline(&self) -> Option<Time> {
         let deadlines = [
-            self.admin.next_deadline(),
             self.leadership.next_deadline(),
             self.publisher.next_deadline(),
         ];
@@ -205,7 +202,7 @@ impl<S: SendMachine, F: Front<S>> Group<'_, S, F> {
 
     /// Handles an output that ends a request.
     #[inline]
-    pub(crate) fn end_request(&mut self, io: &mut Io, output: Output<S>) {
+    pub(crate) fn end_request(&mut self, io: &Io, output: Output<S>) {
         // Errors take the way of all others, which explains and counts them.
         if let Output::Reply {
             request,
@@ -226,7 +223,9 @@ impl<S: SendMachine, F: Front<S>> Group<'_, S, F> {
             Output::Reply { request, result } => match result {
                 Ok(reply) => self.answer(request, Answer::Reply(reply)),
                 Err(RequestError::Panicked) => {
-                    let panic = self.replica.take_panic(request);
+                    let mut causes = self.state.panics.extract_if(.., |(id, _)| *id == request);
+                    let panic = causes.next().map(|(_, cause)| cause);
+                    drop(causes);
                     let error = panic.map_or(RequestError::Panicked.into(), ClientError::Panicked);
                     self.fail(io, request, error);
                 }
@@ -252,13 +251,29 @@ impl<S: SendMachine, F: Front<S>> Group<'_, S, F> {
         }
     }
 
+    pub(crate) fn on_notice(&mut self, notice: Notice) {
+        match notice {
+            Notice::RequestPanicked(request, cause) => self.state.panics.push((request, cause)),
+            Notice::ImagePanicked(cause) => self.state.reporter.note_snapshot_panic(cause),
+            Notice::OverdueCalls(_) => warn!(group = self.replica.identity().group.0, "{notice}"),
+            Notice::SlowCall(call) => {
+                let longest = &mut self.state.reporter.slow_call;
+                if longest.is_none_or(|longest| longest.took < call.took) {
+                    *longest = Some(call);
+                }
+            }
+            Notice::DirectoryChanged(members) => self.state.publisher.members = Some(members),
+        }
+    }
+
     /// Answers the request for a part of a backup.
     pub(crate) fn copied(&mut self, io: &Io, copied: CopiedPart) {
         let CopiedPart {
             request, id, part, ..
         } = copied;
         if part.is_err() {
-            self.replica.snapshot_damaged(io.now, id);
+            self.replica
+                .report(io.now, ReplicaInput::SnapshotDamaged(id));
         }
         self.answer_admin(io, request, Ok(AdminOutcome::Part(part)));
     }

@@ -3,10 +3,10 @@
 //! Invariant: that thread asks for one update at a time, so the work of the node does not depend on the subscribers.
 
 use raft_core::replica::{Batch, EventLog, Filter, Position, Replica, StateMachine, WatchRefusal};
-use raft_core::{ClusterId, Event, Input, NodeId, Options, RoleKind, Span, Time};
+use raft_core::{ClusterId, Event, Input, Member, NodeId, Options, RoleKind, Span, Time};
 
 use super::replies::Completion;
-use crate::types::address::{complete_address, parse_address};
+use crate::address::{complete_address, parse_address};
 
 /// Each member with the address of its client port, if that is known.
 type Members = Vec<(NodeId, Option<String>)>;
@@ -16,7 +16,7 @@ const UPDATE_BYTES: usize = 16 << 20;
 
 /// The changes of a replica since the last update.
 pub(crate) struct Update {
-    /// The start of the replica's events, and those that no earlier update had.
+    /// The start of the replica's events, and those that the thread lacks.
     pub(crate) events: Result<(Position, Batch), WatchRefusal>,
     pub(crate) cluster: ClusterId,
     /// The members, if they have changed.
@@ -25,12 +25,16 @@ pub(crate) struct Update {
     pub(crate) request_timeout: Span,
 }
 
+type Directory = Vec<(Member, Option<String>)>;
+
 /// Sends an update when the replica has news, and once in an election timeout.
 pub(crate) struct Publisher {
     pub(super) waiting: Option<Completion<Update>>,
+    /// The members with their addresses for clients, if they have changed since the last update.
+    pub(super) members: Option<Directory>,
     due: Time,
-    /// The end of the events that were sent.
-    sent: Option<Position>,
+    /// The end of the events that the asking thread has.
+    pub(super) received: Option<Position>,
     /// The latest event at the last update, and whether the node was current.
     seen: (Result<Position, WatchRefusal>, bool),
     /// The latest event of which the peers were told.
@@ -43,8 +47,9 @@ impl Publisher {
     pub(super) const fn new(options: &Options) -> Self {
         Self {
             waiting: None,
+            members: None,
             due: Time(0),
-            sent: None,
+            received: None,
             shared: None,
             seen: (Err(WatchRefusal::CutOff), false),
             election_timeout: options.election_timeout,
@@ -75,11 +80,12 @@ impl Publisher {
         }
     }
 
-    pub(crate) fn publish<S: StateMachine>(&mut self, now: Time, replica: &mut Replica<S>) {
+    pub(crate) fn publish<S: StateMachine>(&mut self, now: Time, replica: &Replica<S>) {
         if self.waiting.is_none() {
             return;
         }
-        let members = take_members(replica);
+        let members = self.members.take();
+        let members = members.map(|members| with_whole_addresses(members, replica));
         let current_until = replica.current_until();
         let latest = replica.event_log().map(EventLog::latest);
         let state = (latest, now < current_until);
@@ -89,12 +95,11 @@ impl Publisher {
         };
         let events = replica.event_log().and_then(|log| {
             let read = |after| log.read(after, &Filter::ALL, UPDATE_BYTES, true);
-            let next = self.sent.and_then(|sent| read(sent).ok());
+            let next = self.received.and_then(|end| read(end).ok());
             Ok((log.start(), next.map_or_else(|| read(log.start()), Ok)?))
         });
         let batch = events.as_ref().ok().map(|(_, batch)| batch);
         self.seen = state;
-        self.sent = batch.map(|batch| batch.end);
         let has_more = batch.is_some_and(|batch| batch.has_more);
         self.due = if has_more {
             now
@@ -111,13 +116,13 @@ impl Publisher {
     }
 }
 
-/// Returns the members if they have changed.
-fn take_members<S: StateMachine>(replica: &mut Replica<S>) -> Option<Members> {
-    let members = replica.take_directory()?.into_iter();
+/// Completes the advertised addresses by the hosts of those for peers.
+fn with_whole_addresses<S: StateMachine>(members: Directory, replica: &Replica<S>) -> Members {
+    let members = members.into_iter();
     let peers = &replica.status().configuration.addresses;
     let complete = |member, address: String| {
         parse_address(&complete_address(&address, peers.get(&member))?).ok()
     };
     let members = members.map(|(member, at)| (member.node, at.and_then(|at| complete(member, at))));
-    Some(members.collect())
+    members.collect()
 }

@@ -9,11 +9,11 @@ use raft_core::replica::{MachineFailure, Position, SessionId, Stale};
 use tracing::error;
 
 use super::{Group, SendMachine};
-use crate::base::slot::Outcome;
+use crate::error::ClientError;
 use crate::runtime::front::Front;
 use crate::runtime::main_loop::io::Io;
 use crate::runtime::request::{AdminOutcome, Answer};
-use crate::types::error::ClientError;
+use crate::threads::slot::Outcome;
 
 /// The result of a command, with its token.
 type Tagged<R> = (u64, Result<R, ClientError>);
@@ -183,7 +183,6 @@ impl<S: SendMachine, F: Front<S>> Group<'_, S, F> {
         request: RequestId,
         result: Result<AdminOutcome, ClientError>,
     ) {
-        self.state.admin.cancel(request);
         match result {
             Ok(outcome) => {
                 let text = self.state.reporter.audit.note_done(request, &outcome);

@@ -2,16 +2,16 @@
 
 use raft_core::remote::{Response, Work};
 use raft_core::replica::MachineFailure;
-use raft_core::{Consistency, Quota, Rejection, RequestId};
+use raft_core::{Consistency, Event, Input, Quota, Rejection, RequestId};
 use tracing::error;
 
 use super::replies::{Completion, Waiter};
 use super::{Group, SendMachine};
+use crate::error::ClientError;
 use crate::runtime::front::Front;
 use crate::runtime::main_loop::io::Io;
+use crate::runtime::member_state;
 use crate::runtime::request::{AdminOp, Answer, Request};
-use crate::types::error::ClientError;
-use crate::types::standing;
 
 /// Drops a value of the program, such as a command. A panic does not change the outcome of any request.
 pub(crate) fn discard<T>(request: T) {
@@ -56,7 +56,14 @@ impl<S: SendMachine, F: Front<S>> Group<'_, S, F> {
                 Ok(()) => self.state.reads.stale.push((id, query)),
                 Err(rejection) => self.fail(io, id, rejection.into()),
             },
-            Request::Position => self.replica.read_index(now, id),
+            Request::Position => {
+                let consistency = Consistency::Linearizable;
+                let input = Input::Read {
+                    request: id,
+                    consistency,
+                };
+                self.replica.handle(Event { at: now, input });
+            }
             Request::ReadBarrier => self.replica.read_barrier(now, id),
             Request::Admin(order) => self.on_admin(io, id, order),
         }
@@ -103,7 +110,7 @@ impl<S: SendMachine, F: Front<S>> Group<'_, S, F> {
             | Request::Position
             | Request::ReadBarrier => self.client_refusal(io, false),
             Request::Admin(AdminOp::Local(_)) => None,
-            Request::Admin(_) => standing::refusal(&self.replica.status(), io.now),
+            Request::Admin(_) => member_state::refusal(&self.replica.status(), io.now),
         }
     }
 
@@ -112,7 +119,7 @@ impl<S: SendMachine, F: Front<S>> Group<'_, S, F> {
         if self.state.takes_writes || self.replica.leads_as_voter() {
             return None;
         }
-        let mut refusal = standing::refusal(&self.replica.status(), io.now);
+        let mut refusal = member_state::refusal(&self.replica.status(), io.now);
         // A lost query can be repeated, but the outcome of a write that is lost on the way to the leader stays unknown.
         if is_write {
             refusal = refusal.or_else(|| Some(self.out_of_reach(io)?.into()));

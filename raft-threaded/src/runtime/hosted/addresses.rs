@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use raft_core::{Connectivity, NodeId};
 
 use super::Replicas;
+use crate::address::{complete_address, parse_address};
 use crate::runtime::group::SendMachine;
-use crate::types::address::{check_address, complete_address};
 
 /// A function of a client port of this host. It gets the news after each change.
 pub(crate) type Listener = Box<dyn Fn(HostNews) + Send>;
@@ -54,7 +54,7 @@ impl<S: SendMachine> Replicas<S> {
         for (host, advertised) in self.groups.client_addresses() {
             // The address of a custom transport may contain no host name.
             let peer_address = self.addresses.of_peers.get(&host);
-            let peer_address = peer_address.filter(|address| check_address(address).is_ok());
+            let peer_address = peer_address.filter(|address| parse_address(address).is_ok());
             if let Some(address) = complete_address(advertised, peer_address) {
                 addresses.push((host, address));
             }

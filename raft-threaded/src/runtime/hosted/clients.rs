@@ -10,13 +10,16 @@
 //! therefore skip all checks for rare work.
 
 use raft_core::groups::{Groups, GroupsError, GroupsInput, ReplicaId};
-use raft_core::replica::{Output, Replica, StateMachine};
+use raft_core::replica::{Notice, Output, Replica, ReplicaInput, StateMachine};
 use raft_core::{GroupId, Input, NodeId, Outcome, Span, Time};
 use tracing::info_span;
 
 use super::Replicas;
 use super::snapshots::SnapshotQueue;
-use crate::base::mutex::lock;
+use crate::address::InvalidAddress;
+use crate::error::ClientError;
+use crate::error::host::HostError;
+use crate::mutex::lock;
 use crate::runtime::front::NoFront;
 use crate::runtime::group::calls::{Call, CallOutlet};
 use crate::runtime::group::replies::Waiter;
@@ -25,9 +28,7 @@ use crate::runtime::group::{Group, GroupState, SendMachine};
 use crate::runtime::main_loop::io::Io;
 use crate::runtime::report::Reporter;
 use crate::runtime::request::{AdminOp, AdminOutcome, LocalOp, Request};
-use crate::types::address::InvalidAddress;
-use crate::types::error::ClientError;
-use crate::types::host_error::HostError;
+use crate::storage::snapshots::Work;
 
 /// The time without use after which the state of a replica is dropped, so that idle groups take little memory.
 const IDLE: Span = Span::from_millis(1_000);
@@ -89,8 +90,9 @@ impl<S: StateMachine> Active<S> {
             snapshots,
             timer: _,
         } = self;
-        let is_replica_busy =
-            replica.is_some_and(|replica| replica.is_calling() || replica.receiving().is_some());
+        let is_replica_busy = replica.is_some_and(|replica| {
+            replica.is_calling() || replica.diagnostics().receiving.is_some()
+        });
         let has_snapshot_work = snapshots.as_ref().is_some_and(|queue| queue.is_busy(now));
         let is_busy = is_replica_busy || has_snapshot_work;
         *used_at + IDLE <= now && state.is_unused(now) && !is_busy
@@ -115,7 +117,7 @@ impl<S: SendMachine> Replicas<S> {
             let mut state =
                 GroupState::new(&self.setup.options, NoFront, Reporter::default(), outlet);
             // The host has kept these two since it dropped the previous state.
-            state.ids = entry.ids;
+            state.ids = core::mem::take(&mut entry.ids);
             state.reporter.snapshot_failure = self.snapshot_failures.remove(&id.group);
 
             let due = now + IDLE;
@@ -204,12 +206,12 @@ impl<S: SendMachine> Replicas<S> {
 
         // The call may have asked for a part of a backup.
         if let Some(backup_read) = group.state.copies.pop() {
-            self.queue_snapshot_work(io, id, backup_read);
+            self.queue_snapshot_work(io, id, Work::Backup(backup_read));
         }
     }
 
     /// Passes an output that ends a request to the client that waits for it.
-    pub(super) fn end_request(&mut self, io: &mut Io, id: ReplicaId, output: Output<S>) {
+    pub(super) fn end_request(&mut self, io: &Io, id: ReplicaId, output: Output<S>) {
         if let Some(entry) = self.entries.get_mut(&id.group)
             && let Some(active) = &mut entry.active
             && let Some(replica) = self.groups.replica_after_drain(id)
@@ -226,18 +228,20 @@ impl<S: SendMachine> Replicas<S> {
         }
     }
 
+    pub(super) fn on_notice(&mut self, io: &Io, id: ReplicaId, notice: Notice) {
+        if let Notice::ImagePanicked(panic) = &notice {
+            self.summary
+                .warn("replicas cannot take snapshots", id.group, panic);
+        }
+        if let Some(mut group) = self.group_for_input(io.now, id) {
+            group.on_notice(notice);
+        }
+    }
+
     /// Does the work that follows the last output of a replica in a drain. It runs for each replica that was drained, also for one
     /// without a state for clients.
     #[inline]
-    pub(super) fn on_drained(&mut self, io: &mut Io, id: ReplicaId) {
-        self.store_verdict(io, id);
-
-        // The log limits the space of replicas that cannot take snapshots, so it has to know which they are.
-        let replica = self.groups.replica_after_drain(id);
-        if let Some(notice) = replica.and_then(Replica::take_log_notice) {
-            self.log_tasks.push((id, notice));
-        }
-
+    pub(super) fn on_drained(&mut self, io: &Io, id: ReplicaId) {
         let Some(entry) = self.entries.get(&id.group) else {
             return;
         };
@@ -254,7 +258,7 @@ impl<S: SendMachine> Replicas<S> {
     /// Does the rare work of an active replica, after its drain or at its timer: reports to its clients, starts the jobs that they
     /// wait for, and sets the timer again.
     #[inline(never)]
-    fn settle(&mut self, io: &mut Io, id: ReplicaId) {
+    fn settle(&mut self, io: &Io, id: ReplicaId) {
         let Some(entry) = self.entries.get_mut(&id.group) else {
             return;
         };
@@ -273,16 +277,9 @@ impl<S: SendMachine> Replicas<S> {
         // The drain may have changed the node, so the next write has to be checked again.
         group.state.takes_writes = false;
         report_to_clients(io, &mut group);
-        // The image is the program's view of its state for a snapshot. The replica goes on after a panic while taking one.
-        if let Some(panic) = group.replica.take_image_panic() {
-            self.summary
-                .warn("replicas cannot take snapshots", id.group, &panic);
-            group.state.reporter.note_snapshot_panic(panic);
-        }
-
         // An export is a backup without a snapshot on the disk. The read for a backup and the task are only taken here, and started
         // last, because that needs all of `self`.
-        group.begin_export(io);
+        group.refuse_exports_if_halted(io);
         let backup_read = group.state.copies.pop();
         // The replica does not know of inspections and stale queries, so it asks for no task on their behalf.
         let task_for_reads = if group.state.has_reads() {
@@ -311,7 +308,7 @@ impl<S: SendMachine> Replicas<S> {
         }
 
         if let Some(backup_read) = backup_read {
-            self.queue_snapshot_work(io, id, backup_read);
+            self.queue_snapshot_work(io, id, Work::Backup(backup_read));
         }
         if let Some(task) = task_for_reads {
             self.call_in_pool(io, id, task);
@@ -319,7 +316,7 @@ impl<S: SendMachine> Replicas<S> {
     }
 
     /// Runs the timers that have expired, but at most [`TIMERS_MAX`]. The others stay for the next turn.
-    pub(super) fn run_timers(&mut self, io: &mut Io) {
+    pub(super) fn run_timers(&mut self, io: &Io) {
         for _ in 0..TIMERS_MAX {
             let Some(&timer) = self.timers.first() else {
                 return;
@@ -333,10 +330,9 @@ impl<S: SendMachine> Replicas<S> {
     }
 
     /// Drops the state of a replica that has become idle. Any other replica settles, which sets its next timer.
-    fn on_timer(&mut self, io: &mut Io, timer: Timer) {
-        // These may start jobs, which keep the replica active.
+    fn on_timer(&mut self, io: &Io, timer: Timer) {
+        // This may start jobs, which keep the replica active.
         if let Some(id) = self.entries.get(&timer.group).map(|entry| entry.id) {
-            self.store_verdict(io, id);
             self.release_copies(io, id);
         }
 
@@ -357,7 +353,10 @@ impl<S: SendMachine> Replicas<S> {
             && queue.is_running()
             && let Some(replica) = self.groups.replica_mut(id)
         {
-            replica.set_image_pause(queue.measure_pause(io.now));
+            replica.report(
+                io.now,
+                ReplicaInput::ImagePaused(queue.measure_pause(io.now)),
+            );
         }
 
         if active.is_idle(io.now, self.groups.replica(id)) {
@@ -365,7 +364,7 @@ impl<S: SendMachine> Replicas<S> {
             if let Some(failure) = active.state.reporter.snapshot_failure.take() {
                 self.snapshot_failures.insert(timer.group, failure);
             }
-            entry.ids = active.state.ids;
+            entry.ids = core::mem::take(&mut active.state.ids);
             entry.active = None;
         } else {
             active.timer = NO_TIMER;
@@ -419,17 +418,12 @@ const fn waits_only_for_reply<S: StateMachine>(call: &Call<S>) -> bool {
     )
 }
 
-/// Tells the clients of a replica of its leadership, its new events and a state machine that hangs, and continues their orders.
+/// Tells the clients of a replica of its leadership, its new events and a state machine that hangs.
 #[inline]
-fn report_to_clients<S: SendMachine>(io: &mut Io, group: &mut Group<'_, S, NoFront>) {
+fn report_to_clients<S: SendMachine>(io: &Io, group: &mut Group<'_, S, NoFront>) {
     group.state.leadership.report(io.now, group.replica);
     group.state.publisher.publish(io.now, group.replica);
     group.report_hanging_machine(io);
-
-    let has_orders = group.state.admin.next_deadline().is_some();
-    if has_orders {
-        group.poll_admin(io);
-    }
 }
 
 /// Makes the next drain include a replica.

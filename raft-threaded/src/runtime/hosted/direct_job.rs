@@ -14,8 +14,8 @@ use raft_core::groups::ReplicaId;
 use raft_core::replica::{Done, StateMachine, Task};
 use raft_core::{Span, Time};
 
-use crate::base::clock;
-use crate::base::mutex::lock;
+use crate::mutex::lock;
+use crate::os::clock;
 use crate::runtime::group::SendMachine;
 use crate::runtime::group::requests::discard;
 use crate::runtime::main_loop::io::AnyJob;

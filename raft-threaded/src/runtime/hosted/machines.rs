@@ -20,8 +20,8 @@ use super::clients::Activated;
 use super::direct_job::{DirectJob, Finished, Running, Tasks, Waiting};
 use super::slow_machines::EndedCall;
 use super::{Entry, Replicas, Step};
-use crate::base::clock;
-use crate::runtime::group::machine_calls::{MachineJob, report_overdue_deadline};
+use crate::os::clock;
+use crate::runtime::group::machine_calls::MachineJob;
 use crate::runtime::group::{Group, SendMachine};
 use crate::runtime::main_loop::io::{AnyJob, Io, Job};
 
@@ -156,7 +156,6 @@ impl<S: SendMachine> Replicas<S> {
             .groups
             .replica_after_drain(id)
             .expect("each entry without a failure has a replica");
-        report_overdue_deadline(replica);
 
         // Subscribers at the followers would otherwise get new events only with the next heartbeat.
         let emits_events = replica.event_log().is_ok();

@@ -24,10 +24,12 @@ mod held_context;
 mod input_queue;
 mod known_hosts;
 mod machines;
+pub(crate) mod pool;
 mod prefetch;
 mod procedures;
 mod round;
 mod slow_machines;
+mod snapshot_checks;
 mod snapshots;
 mod status;
 pub(crate) mod stores;
@@ -40,11 +42,11 @@ use bytes::Bytes;
 use raft_core::codec::UPGRADE_ADVICE;
 use raft_core::collections::IdMap;
 use raft_core::groups::{Groups, GroupsInput, GroupsOutput, Packet, ReplicaId};
-use raft_core::replica::{Output, Replica, StateMachine};
+use raft_core::replica::{Output, Replica, SnapshotDone, SnapshotJob, StateMachine};
 use raft_core::wal::{SharedEvent, SharedSpace, SharedTask};
 use raft_core::{
     Action, Alert, Envelope, GroupId, HaltReason, Input, Member, Observation, Refusal, RequestId,
-    RoleKind, Time,
+    RoleKind, Span, Time,
 };
 use tracing::{Level, error, warn};
 
@@ -59,13 +61,15 @@ use self::machines::DirectCalls;
 use self::procedures::Procedures;
 use self::round::Round;
 use self::slow_machines::SlowMachines;
+use self::snapshot_checks::SnapshotChecks;
 pub(crate) use self::stores::Setup;
 use self::stores::{Deletion, NotCreated, Opening};
-use crate::base::inbox::{Inbox, Outlet, Wakeup, inbox};
-use crate::base::pool::Pool;
+use crate::error::StopError;
+use crate::error::host::HostError;
 use crate::runtime::group::calls::Addressed;
 use crate::runtime::group::requests::discard;
 use crate::runtime::group::{CALLS, SendMachine};
+use crate::runtime::hosted::pool::Pool;
 use crate::runtime::main_loop::io::{Io, Job, LocalReplicas};
 use crate::runtime::report::SnapshotFailure;
 use crate::runtime::report::alerts::urgency;
@@ -74,10 +78,8 @@ use crate::runtime::request::RequestIds;
 use crate::storage::folder::hosts_file::HostsFile;
 use crate::storage::log::writer::{LogEvent, LogJob};
 use crate::storage::snapshots::Work;
-use crate::storage::verdict::StoredVerdict;
+use crate::threads::inbox::{Inbox, Outlet, Wakeup, inbox};
 use crate::transport::handshake::host_member;
-use crate::types::error::StopError;
-use crate::types::host_error::HostError;
 
 /// Capacity of the queues of calls and of steps.
 const QUEUE_CAPACITY: usize = 16_384;
@@ -112,8 +114,6 @@ struct Entry<S: StateMachine> {
     needs_settling: bool,
     /// Whether another thread has the state machine of a replica that has halted, and the pool will drop it.
     is_dropping: bool,
-    /// Whether its folder says, or soon will, that a comparison with the other members has found its state wrong.
-    stored_verdict: StoredVerdict,
     /// The state for clients, the state machine and snapshots, while the replica needs it.
     active: Option<Box<Active<S>>>,
     /// The request ids with which the next `active` continues.
@@ -196,6 +196,7 @@ pub(crate) struct Replicas<S: StateMachine> {
     snapshot_failures: IdMap<GroupId, SnapshotFailure>,
     /// When to tell the replicas again how long their logs may grow; never at a fixed distance.
     headroom_due: Time,
+    snapshot_checks: SnapshotChecks,
     /// The calls of clients to single replicas.
     pub(crate) calls: Channel<Addressed<S>>,
     /// Requests to the host, and results of the pools.
@@ -255,6 +256,7 @@ impl<S: SendMachine> Replicas<S> {
             } else {
                 Time(u64::MAX)
             },
+            snapshot_checks: SnapshotChecks::default(),
             groups,
             setup: Arc::new(setup),
             entries: GroupTable::default(),
@@ -351,7 +353,23 @@ impl<S: SendMachine> Replicas<S> {
                 self.log_tasks.push((id, SharedTask::Persist(persist)))
             }
             GroupsOutput::Replica(id, Output::Action(action)) => self.on_action(id, action),
+            GroupsOutput::Replica(id, Output::CanCompact(can)) => {
+                self.log_tasks.push((id, SharedTask::CanCompact(can)))
+            }
+            GroupsOutput::Replica(id, Output::Notice(notice)) => self.on_notice(io, id, notice),
+            GroupsOutput::Replica(id, Output::Exported(export)) => {
+                match self.group_for_input(io.now, id) {
+                    Some(mut group) => group.begin_export(io, export),
+                    None => discard(export),
+                }
+            }
             GroupsOutput::Replica(id, output) => self.end_request(io, id, output),
+            GroupsOutput::Snapshot(id, SnapshotJob::StoreVerdict(_, verdict)) => {
+                // Without comparisons, no start of this host would read the verdict, or remove it.
+                if self.setup.compare_interval > Span(0) {
+                    io.log_jobs.push(LogJob::Verdict(id, verdict));
+                }
+            }
             GroupsOutput::Snapshot(id, job) => self.queue_snapshot_work(io, id, Work::Job(job)),
             GroupsOutput::Task(id, task) => self.call_in_pool(io, id, *task),
             GroupsOutput::Drained(id) => self.on_drained(io, id),
@@ -386,19 +404,9 @@ impl<S: SendMachine> Replicas<S> {
             Action::Observed(Observation::Leader { leader: None, .. }) => {
                 self.summary.note("replicas lost their leaders", id.group)
             }
-            Action::Observed(Observation::Configuration {
-                id: entry_id,
-                configuration,
-            }) => {
-                self.summary
-                    .note("replicas got new configurations", id.group);
-                // An administrative request may wait for this configuration. Only an active replica has such requests.
-                if let Some(entry) = self.entries.get_mut(&id.group)
-                    && let Some(active) = &mut entry.active
-                {
-                    active.state.admin.configured(entry_id, &configuration);
-                }
-            }
+            Action::Observed(Observation::Configuration { .. }) => self
+                .summary
+                .note("replicas got new configurations", id.group),
             Action::Observed(_) => {}
             Action::Alert(alert) => self.on_alert(id.group, &alert),
             Action::Halt(reason) => self.on_halt(id, reason),
@@ -502,6 +510,12 @@ impl<S: SendMachine> LocalReplicas for Replicas<S> {
             for event in results.events {
                 self.on_shared_event(io, event);
             }
+        } else if let LogEvent::VerdictFailed(id, error) = event {
+            let cause = "replicas cannot store whether their state is wrong";
+            self.summary.warn(cause, id.group, &error);
+            let done = SnapshotDone::VerdictStored(Err(error));
+            self.groups
+                .handle(io.now, GroupsInput::SnapshotDone(id, done));
         } else if let LogEvent::Failed(error) = event {
             error!(%error, "the log failed; nothing more will be acknowledged");
             io.stop(Err(StopError::Log(error)));
@@ -525,6 +539,7 @@ impl<S: SendMachine> LocalReplicas for Replicas<S> {
         if self.headroom_due <= io.now {
             self.report_headroom(io);
         }
+        self.check_snapshots_if_due(io);
         if self.hosts_due.is_some_and(|due| due <= io.now) {
             self.write_hosts(io);
         }

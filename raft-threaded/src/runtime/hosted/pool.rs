@@ -13,9 +13,9 @@ use crossbeam_channel::TrySendError;
 use raft_core::{Span, Time};
 use tracing::warn;
 
-use super::inbox::Outlet;
-use super::mutex::lock;
-use super::threads::spawn;
+use crate::mutex::lock;
+use crate::threads::inbox::Outlet;
+use crate::threads::spawn;
 
 /// The time for which a job waits before another thread takes part.
 const PATIENCE: Span = Span::from_millis(5);
@@ -219,7 +219,7 @@ mod tests {
     use std::thread::yield_now;
 
     use super::*;
-    use crate::base::inbox::{Inbox, silent};
+    use crate::threads::inbox::{Inbox, silent};
 
     const THREADS_MAX: usize = 2;
 

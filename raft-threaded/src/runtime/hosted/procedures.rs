@@ -10,10 +10,10 @@ use raft_core::groups::{GroupsInput, Procedure, ProcedureError, Report};
 use raft_core::{GroupId, RequestId, StorageId};
 
 use super::Replicas;
-use crate::base::channel::Sender;
+use crate::membership::Force;
 use crate::runtime::group::SendMachine;
 use crate::runtime::main_loop::io::Io;
-use crate::types::membership::Force;
+use crate::threads::channel::Sender;
 
 /// The way to the thread that waits for the result of a procedure.
 type ResultSender = Sender<Result<Report, ProcedureError>>;

@@ -13,11 +13,12 @@
 
 use raft_core::groups::{GroupsInput, Packet, ReplicaId};
 use raft_core::replica::StateMachine;
+use raft_core::wal::LaneEvent;
 use raft_core::{Body, Boot, Envelope, GroupId, Input, NodeId, PersistId, Span, StorageId, Time};
 
 use super::input_queue::{InputQueue, Upcoming};
 use super::{Replicas, prefetch};
-use crate::base::clock;
+use crate::os::clock;
 use crate::runtime::group::calls::Addressed;
 use crate::runtime::group::{CALLS, SendMachine};
 use crate::runtime::main_loop::io::{Io, Job};
@@ -334,7 +335,7 @@ impl<S: SendMachine> Replicas<S> {
             }
             Queued::MakeRoom { store, boot } => {
                 if let Some(replica) = self.groups.replica_mut(ReplicaId { group, store, boot }) {
-                    replica.make_room(io.now);
+                    replica.complete(io.now, LaneEvent::RunningOut);
                 }
             }
             Queued::Call(position) => {

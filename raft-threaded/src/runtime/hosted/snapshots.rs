@@ -12,24 +12,24 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use raft_core::groups::{GroupsInput, ReplicaId};
-use raft_core::replica::SnapshotDone;
+use raft_core::replica::{SnapshotDone, SnapshotJob};
 use raft_core::wal::{DiskError, SnapshotError, SnapshotStore};
 use raft_core::{GroupId, Span, Time};
+use tracing::warn;
 
 use super::clients::Activated;
 use super::{Replicas, Step};
-use crate::base::clock;
+use crate::os::clock;
 use crate::runtime::group::SendMachine;
 use crate::runtime::group::requests::discard;
 use crate::runtime::main_loop::io::Io;
-use crate::storage::copies::Copies;
+use crate::storage::copies::{BackupWork, Copies};
 use crate::storage::disk::abortable::{AbortableDisk, Activity};
-use crate::storage::disk::file::FileDisk;
-use crate::storage::log::writer::{RETRY_PAUSE, may_retry};
-use crate::storage::snapshots::{ImageUse, SnapshotEvent, Work, perform};
-use crate::storage::verdict::StoredVerdict;
+use crate::storage::disk::file::{FileDisk, is_shortage};
+use crate::storage::snapshots::{SnapshotEvent, Work};
 
 /// The snapshots in the folder of one replica.
 type Store = SnapshotStore<AbortableDisk<FileDisk>>;
@@ -37,12 +37,15 @@ type Store = SnapshotStore<AbortableDisk<FileDisk>>;
 /// The space that snapshots leave free. On a full disk, the log frees a file of its reserve and fills another one again and again,
 /// so a snapshot must not take that space in between.
 const LEFT_BYTES: u64 = 1 << 20;
+/// The pause before a folder is opened again, and how long that is repeated for errors other than a shortage.
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+const RETRY_TIMEOUT: Span = Span::from_millis(10_000);
 /// The interval at which the disk is measured.
 const HEADROOM_INTERVAL: Span = Span::from_millis(1_000);
 
 /// The jobs on the snapshots of one replica. When it is dropped, the job that runs can no longer write.
 pub(super) struct SnapshotQueue<I> {
-    waiting: VecDeque<Work<I>>,
+    waiting: VecDeque<Work<SnapshotJob<I>>>,
     /// Whether the pool has a job of this replica.
     is_running: bool,
     /// `None` before the first job, and while one runs.
@@ -109,12 +112,13 @@ impl<I> SnapshotQueue<I> {
 
     /// Queues the removal of the snapshots that were kept for backups which have ended.
     fn remove_unused_copies(&mut self, now: Time) {
-        let unused = self.copies.take_unused(now);
-        self.waiting.extend(unused.into_iter().map(Work::Remove));
+        let unused = self.copies.take_unused(now).into_iter();
+        self.waiting
+            .extend(unused.map(BackupWork::Remove).map(Work::Backup));
     }
 
     /// Ends the backups that the result of a job completes or displaces, and queues the removal of their snapshots.
-    fn update_backups(&mut self, now: Time, event: &SnapshotEvent<I>) {
+    fn update_backups(&mut self, now: Time, event: &SnapshotEvent<SnapshotDone<I>>) {
         if let SnapshotEvent::Copied(copied) = event
             && copied.is_last()
         {
@@ -147,7 +151,7 @@ fn lacks_space<I>(done: &SnapshotDone<I>) -> bool {
 /// Opens the snapshots of a replica. It repeats the attempt after an error that may pass, unless `ending` is set. It
 /// blocks, so it runs in the pool.
 fn open_store(disk: &AbortableDisk<FileDisk>, ending: &AtomicBool) -> Result<Store, DiskError> {
-    let mut failing_since = None;
+    let mut gives_up_at = None;
     loop {
         let error = match SnapshotStore::open(disk.clone()) {
             Ok(mut store) => {
@@ -156,7 +160,13 @@ fn open_store(disk: &AbortableDisk<FileDisk>, ending: &AtomicBool) -> Result<Sto
             }
             Err(error) => error,
         };
-        if ending.load(Ordering::SeqCst) || !may_retry(&mut failing_since, &error) {
+        if gives_up_at.is_none() {
+            warn!(%error, "cannot open the snapshots of a replica; trying again");
+        }
+        if gives_up_at.is_none() || is_shortage(&error) {
+            gives_up_at = Some(clock::now() + RETRY_TIMEOUT);
+        }
+        if ending.load(Ordering::SeqCst) || gives_up_at <= Some(clock::now()) {
             return Err(error);
         }
         clock::sleep(RETRY_PAUSE);
@@ -166,7 +176,12 @@ fn open_store(disk: &AbortableDisk<FileDisk>, ending: &AtomicBool) -> Result<Sto
 impl<S: SendMachine> Replicas<S> {
     /// Queues a job behind the others of its replica, and starts the first one if none runs. The job is dropped if the replica has
     /// halted or is gone.
-    pub(super) fn queue_snapshot_work(&mut self, io: &Io, id: ReplicaId, mut work: Work<S::Image>) {
+    pub(super) fn queue_snapshot_work(
+        &mut self,
+        io: &Io,
+        id: ReplicaId,
+        mut work: Work<SnapshotJob<S::Image>>,
+    ) {
         let Some(Activated { active, .. }) = self.activate(io.now, id) else {
             return discard(work);
         };
@@ -174,8 +189,10 @@ impl<S: SendMachine> Replicas<S> {
             .snapshots
             .get_or_insert_with(|| Box::new(SnapshotQueue::new()));
 
-        // A job that removes old snapshots has to spare those that backups read.
-        work.follow_copies(io.now, &mut queue.copies);
+        match &mut work {
+            Work::Job(job) => queue.copies.spare_in(job),
+            Work::Backup(work) => queue.copies.note_work(io.now, work),
+        }
         queue.remove_unused_copies(io.now);
         queue.waiting.push_back(work);
 
@@ -254,8 +271,7 @@ impl<S: SendMachine> Replicas<S> {
 
             store.set_image_context(context.get());
 
-            // There is no event if the replica has stopped during the job.
-            let event = perform(&mut store, work, &ending);
+            let event = work.perform(&mut store, SnapshotJob::run);
             // The job may outlast its replica, and the store returns to the driving thread.
             store.set_image_context(None);
             Box::new(move |replicas, io| {
@@ -269,7 +285,12 @@ impl<S: SendMachine> Replicas<S> {
 
     /// Passes the result of a job to its replica, or to the backup that waits for it. A snapshot
     /// that is damaged or of other types halts the replica, which cannot go on without that state.
-    fn on_snapshot_event(&mut self, io: &Io, id: ReplicaId, event: SnapshotEvent<S::Image>) {
+    pub(super) fn on_snapshot_event(
+        &mut self,
+        io: &Io,
+        id: ReplicaId,
+        event: SnapshotEvent<SnapshotDone<S::Image>>,
+    ) {
         if let Some(Activated { active, .. }) = self.activate(io.now, id)
             && let Some(queue) = &mut active.snapshots
         {
@@ -280,15 +301,6 @@ impl<S: SendMachine> Replicas<S> {
             return discard(event);
         };
         match event {
-            SnapshotEvent::FormationStored(_) => unreachable!("a host has no list of peers"),
-            SnapshotEvent::VerdictFailed(error) => {
-                let cause = "replicas cannot store whether their state is wrong";
-                self.summary.warn(cause, id.group, &error);
-                if let Some(entry) = self.entries.get_mut(&id.group) {
-                    entry.stored_verdict = StoredVerdict::Unknown(io.now);
-                }
-            }
-            SnapshotEvent::Nothing | SnapshotEvent::Checked(..) => {}
             // This answers the backup's request for one part.
             SnapshotEvent::Copied(copied) => group.copied(io, copied),
             SnapshotEvent::Done(SnapshotDone::Restored(_, Err(error))) if !error.may_pass() => {
@@ -296,22 +308,18 @@ impl<S: SendMachine> Replicas<S> {
             }
             SnapshotEvent::Done(done) => {
                 group.state.reporter.note_snapshot(&done);
+                if let SnapshotDone::Checked(snapshot, result @ Err(error)) = &done
+                    && group.replica.status().snapshot == Some(*snapshot)
+                    && group.state.reporter.note_check(*snapshot, result)
+                {
+                    let cause = "the latest snapshots of replicas were deleted or moved";
+                    self.summary.warn(cause, id.group, error);
+                }
                 self.summarize_snapshot(id.group, &done);
                 self.groups
                     .handle(io.now, GroupsInput::SnapshotDone(id, done));
             }
-            // Writing or hashing an image leaves the state as it was, so the replica goes on after a panic there.
-            SnapshotEvent::Panicked(ImageUse::Take(snapshot), panic) => {
-                group.replica.snapshot_failed(io.now, snapshot);
-                group.state.reporter.note_snapshot_panic(panic);
-            }
-            SnapshotEvent::Panicked(ImageUse::Hash, panic) => {
-                self.summary
-                    .warn("replicas cannot compare their states", id.group, &panic)
-            }
-            SnapshotEvent::Panicked(ImageUse::Restore(_) | ImageUse::None, panic) => {
-                self.halt(io, id, panic.to_string())
-            }
+            SnapshotEvent::Panicked(panic) => self.halt(io, id, panic.to_string()),
         }
     }
 

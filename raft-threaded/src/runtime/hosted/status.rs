@@ -8,20 +8,21 @@ use std::ops::Bound;
 use bytes::Bytes;
 use raft_core::codec::UPGRADE_ADVICE;
 use raft_core::groups::ReplicaId;
-use raft_core::replica::Standing;
+use raft_core::replica::{MembershipState, ReplicaInput, Setting};
 use raft_core::{GroupId, Members, NodeId, RoleKind, Term, Time};
 
 use super::{Entry, Replicas};
-use crate::base::mutex::lock;
+use crate::mutex::lock;
+use crate::os::clock;
 use crate::runtime::group::SendMachine;
 use crate::runtime::main_loop::io::Io;
+use crate::runtime::member_state::ABANDONED_AFTER;
 use crate::runtime::report::incidents::occasion;
+use crate::status::health::{Causes, HealthIssue, Troubles};
+use crate::status::host::{GroupStatus, HostStatus, LinkStatus};
 use crate::storage::usage::Usage;
 use crate::transport::Contact;
 use crate::transport::handshake::host_member;
-use crate::types::host_status::{GroupStatus, HostStatus, LinkStatus};
-use crate::types::standing::ABANDONED_AFTER;
-use crate::types::trouble::{Causes, HealthIssue, Troubles};
 
 /// The number of replicas that are looked at in one step, so that a list of all does not delay the groups.
 const PAGE_REPLICAS: usize = 1_024;
@@ -114,15 +115,18 @@ impl<S: SendMachine> Replicas<S> {
     /// Sets the memory for the recording of a replica. 0 ends the recording.
     pub(crate) fn record(&mut self, id: ReplicaId, bytes_max: usize) {
         if let Some(replica) = self.groups.replica_mut(id) {
-            replica.record(bytes_max);
+            replica.report(
+                clock::now(),
+                ReplicaInput::Set(Setting::RecordingBytes(bytes_max)),
+            );
         }
     }
 
     /// Returns the recording of a replica, also after it has halted. Returns `None` if it is gone, or not recorded.
     pub(crate) fn recording(&self, id: ReplicaId) -> Option<Vec<Bytes>> {
-        self.groups
-            .replica(id)?
-            .recording(&occasion("the program asked for it"))
+        let occasion = occasion("the program asked for it");
+        let (_, parts) = self.groups.replica(id)?.recording(&occasion, Time(0))?;
+        Some(parts)
     }
 
     /// Returns the status of one store. `usage` is the latest measurement of the disk, if there is one.
@@ -191,7 +195,7 @@ impl<S: SendMachine> Replicas<S> {
         let causes = Causes {
             // The entry learns of a halt only with the next drain.
             machine_failure: replica.machine_failure().map(ToString::to_string),
-            divergence: replica.divergence().map(ToString::to_string),
+            divergence: replica.diagnostics().divergence.map(ToString::to_string),
             snapshot_failure: snapshot_failure.map(ToString::to_string),
         };
         let mut troubles = Troubles::of_replica(&replica.troubles(now, ABANDONED_AFTER), &causes);
@@ -199,7 +203,7 @@ impl<S: SendMachine> Replicas<S> {
         let status = replica.status();
         // A twin is another group with the same id. It does not matter to a removed replica, whose own trouble says what to do.
         if let Some(host) = self.groups.twin(group)
-            && Standing::of(&status, now, ABANDONED_AFTER) == Standing::Member
+            && MembershipState::of(&status, now, ABANDONED_AFTER) == MembershipState::Member
         {
             troubles.add(HealthIssue::Twin(host));
         }

@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use raft_core::groups::{GroupsError, GroupsInput, ReplicaId};
-use raft_core::replica::{MachineFailure, Replica, StateMachine};
+use raft_core::replica::{MachineFailure, Replica, ReplicaOptions, StateMachine};
 use raft_core::wal::{SharedTask, SnapshotStore};
 use raft_core::{
     Boot, Configuration, GroupId, Identity, Index, Options, RequestId, Restored, Span,
@@ -28,11 +28,12 @@ use raft_core::{
 use super::call_budget::CallDebt;
 use super::held_context::HeldContext;
 use super::{Callback, DeletionHook, Entry, Listed, Replicas, Step};
-use crate::base::channel::{Receiver, Sender, bounded};
-use crate::base::clock;
-use crate::base::disk_limit::DiskLimit;
-use crate::base::mutex::lock;
-use crate::base::random::random;
+use crate::error::host::HostError;
+use crate::membership::Force;
+use crate::mutex::lock;
+use crate::os::clock;
+use crate::os::disk_limit::DiskLimit;
+use crate::os::random::random;
 use crate::runtime::group::requests::discard;
 use crate::runtime::group::{SendMachine, id_of};
 use crate::runtime::main_loop::io::Io;
@@ -42,9 +43,7 @@ use crate::storage::folder::backup::BackupError;
 use crate::storage::folder::import::ImportError;
 use crate::storage::folder::snapshot_folders::SnapshotFolder;
 use crate::storage::usage::Changes;
-use crate::storage::verdict::StoredVerdict;
-use crate::types::host_error::HostError;
-use crate::types::membership::Force;
+use crate::threads::channel::{Receiver, Sender, bounded};
 
 /// The settings and resources for new replicas of a host.
 pub(crate) struct Setup<S> {
@@ -142,34 +141,28 @@ impl<S: SendMachine> Setup<S> {
     }
 
     /// Creates the replica of a store, or returns why there is none. It calls the program's code.
-    fn replica(&self, restored: Restored) -> Result<Replica<S>, String> {
+    fn replica(
+        &self,
+        restored: Restored,
+        stored_verdict: Option<Index>,
+    ) -> Result<Replica<S>, String> {
         let seed = random().map_err(|error| format!("cannot draw a seed: {}", error.0))?;
+        let options = ReplicaOptions {
+            stored_verdict,
+            compare_interval: self.compare_interval,
+            event_bytes_max: self.event_bytes_max,
+            // The host chooses the thread for each call of the state machine.
+            defers_calls: true,
+            applies_from_memory: true,
+            ..Arc::clone(&self.options).into()
+        };
         let create = || {
             let machine = (self.machine)(restored.identity.group);
             let machine = machine.ok_or("the program has returned no state machine for it")?;
-            let replica = Replica::new(
-                clock::now(),
-                Arc::clone(&self.options),
-                restored,
-                machine,
-                seed,
-            );
+            let replica = Replica::new(clock::now(), options, restored, machine, seed);
             replica.map_err(|error| error.to_string())
         };
-        let mut replica = match MachineFailure::catch("Host::start(machine)", create) {
-            Ok(created) => created?,
-            Err(panic) => return Err(panic.to_string()),
-        };
-
-        // A panic of the state machine must halt only this replica.
-        replica.contain_panics();
-        // The host chooses the thread for each call of the state machine.
-        replica.defer_calls();
-        // While the disk is full, the replica still applies committed entries, unless its state machine is durable.
-        replica.apply_from_memory();
-        replica.compare_states(self.compare_interval);
-        replica.keep_events(self.event_bytes_max);
-        Ok(replica)
+        MachineFailure::catch("Host::start(machine)", create).map_err(|panic| panic.to_string())?
     }
 
     /// Prepares a new store: empties the folder of its group, lets `fill` write to it and return the contents of the store, and
@@ -190,7 +183,9 @@ impl<S: SendMachine> Setup<S> {
         drop(folder_job);
 
         restored.boot = self.boot;
-        let replica = self.replica(restored.clone()).map_err(NotCreated::Failed)?;
+        let replica = self
+            .replica(restored.clone(), None)
+            .map_err(NotCreated::Failed)?;
         Ok(Prepared {
             replica: Box::new(replica),
             restored: Box::new(restored),
@@ -216,39 +211,16 @@ impl<S: SendMachine> Replicas<S> {
         let id = id_of(&restored);
         let identity = restored.identity;
         let verdict = self.setup.stored_verdict(id);
-        let stored_verdict = StoredVerdict::new(matches!(verdict, Ok(Some(_))));
 
         // A replica whose verdict cannot be read does not start, because its state may be wrong.
-        let replica = self.setup.replica(restored).and_then(|mut replica| {
-            if let Some(index) = verdict? {
-                replica.recall_verdict(index);
-            }
-            Ok(replica)
-        });
+        let replica = verdict.and_then(|verdict| self.setup.replica(restored, verdict));
         // A failure shows in the status of the replica.
         let _ = self.insert(id, replica);
-        if let Some(entry) = self.entries.get_mut(&id.group) {
-            entry.stored_verdict = stored_verdict;
-        }
 
         // Otherwise `Groups` would tell other hosts that the id of this group is free.
         if self.groups.replica(id).is_none() {
             let input = GroupsInput::StoreWithoutReplica(identity);
             self.groups.handle(clock::now(), input);
-        }
-    }
-
-    /// Updates the verdict in the folder of a replica, if a comparison has newly found its state wrong, or equal again. A wrong
-    /// state would otherwise serve clients after a restart. It is called after each drain of the replica, and at its timer.
-    #[inline]
-    pub(super) fn store_verdict(&mut self, io: &Io, id: ReplicaId) {
-        let compares_states = self.setup.compare_interval > Span(0);
-        if compares_states
-            && let Some(entry) = self.entries.get_mut(&id.group)
-            && let Some(replica) = self.groups.replica(id)
-            && let Some(work) = entry.stored_verdict.follow(io.now, replica)
-        {
-            self.queue_snapshot_work(io, id, work);
         }
     }
 
@@ -270,7 +242,6 @@ impl<S: SendMachine> Replicas<S> {
             call_debt: CallDebt::default(),
             failure: None,
             is_dropping: false,
-            stored_verdict: StoredVerdict::None,
         };
         self.entries.insert(id.group, entry);
         let listed = Listed {

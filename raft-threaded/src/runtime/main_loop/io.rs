@@ -5,16 +5,17 @@ use std::any::Any;
 use bytes::Bytes;
 use mio::Registry;
 use mio::event::Event;
+use raft_core::engine::AskError;
 use raft_core::{Envelope, Input, Member, Refusal, Status, Time};
 
-use crate::base::clock;
+use crate::error::StopError;
+use crate::os::clock;
 use crate::runtime::report::recorder::Recorder;
 use crate::runtime::report::{ProcessStatus, View};
 use crate::runtime::resources::Resources;
+use crate::status::log_stats::LogStats;
 use crate::storage::log::writer::{LogEvent, LogJob};
-use crate::transport::{PeerTransport, TransportEvent};
-use crate::types::error::StopError;
-use crate::types::log_stats::LogStats;
+use crate::transport::{PeerTransport, Reported, TransportEvent};
 
 /// A state machine with its calls, and later with their results. Only the [`LocalReplicas`] that made it know the type.
 pub(crate) trait AnyJob: Any + Send {
@@ -100,6 +101,8 @@ pub(crate) trait LocalReplicas: Send {
     fn receive(&mut self, now: Time, envelope: Box<Envelope>);
     /// Handles a message for the front, or for the host.
     fn receive_opaque(&mut self, now: Time, from: Member, message: Bytes);
+    /// Handles the answer to a question of a server for the identity of a node.
+    fn answered(&mut self, _io: &Io, _question: u64, _answer: Result<Reported, AskError>) {}
     fn on_log_event(&mut self, io: &mut Io, event: LogEvent);
     /// Counts a message that the transport has refused.
     fn count_refused(&mut self, refusal: Refusal);

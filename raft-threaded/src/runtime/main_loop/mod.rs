@@ -17,33 +17,36 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use mio::{Events, Poll, Token};
+use mio::{Events, Poll, Registry, Token};
 use raft_core::replica::MachineFailure;
-use raft_core::wal::LaneEvent;
 use raft_core::{Input, Member, Time};
 use tracing::{error, warn};
 
 use self::io::{Io, Job, LocalReplicas};
-use crate::base::clock;
-use crate::base::inbox::{Inbox, Outlet, Wakeup, inbox};
-use crate::base::threads::spawn;
+use crate::error::{StartError, StopError};
 use crate::net::dns::{Found, Names};
-use crate::runtime::front::FRONT_TOKENS;
+use crate::os::clock;
+use crate::runtime::front::TOKEN_MAX;
 use crate::storage::log::LogWriter;
 use crate::storage::log::writer::{LogEvent, LogJob};
+use crate::threads::inbox::{Inbox, Outlet, Wakeup, inbox};
+use crate::threads::spawn;
 use crate::transport::TransportEvent;
-use crate::transport::identify::IDENTIFY_TIMEOUT;
-use crate::types::error::StopError;
 
-/// The poller token of the waker.
-pub(crate) const WAKER: Token = Token(0);
+/// The poller token of the waker. A front has the low ones, which its author would try first.
+const WAKER: Token = Token(TOKEN_MAX + 1);
+/// Capacity of the queue of results from the log thread: more than the writes and reads that a node has in flight.
+pub(crate) const LOG_EVENTS_WAITING: usize = 1_024;
 /// The poller tokens of the transport.
-pub(crate) const TCP_TOKENS: core::ops::Range<usize> = 1..FRONT_TOKENS;
+pub(crate) const TCP_TOKENS: core::ops::Range<usize> = TOKEN_MAX + 2..usize::MAX;
 
 /// Maximum number of times per round that follow-up actions are carried out before sockets are polled again.
 const SETTLE_ROUNDS: usize = 8;
 /// Capacity of the queue of lookups that have ended. Their threads wait while it is full.
 const LOOKUPS_WAITING: usize = 64;
+
+/// The time limit for the answer of a node to the question for its identity.
+const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(3);
 
 const PANICKED: StopError = StopError::Panicked { thread: "replica" };
 
@@ -127,7 +130,6 @@ pub(crate) struct MainLoop {
     more_calls: bool,
     /// How often actions were carried out in the present turn.
     rounds: usize,
-    is_log_full: bool,
     stopped: StopFlag,
 }
 
@@ -147,7 +149,6 @@ impl MainLoop {
             replicas,
             more_calls: false,
             rounds: 0,
-            is_log_full: false,
             stopped: StopFlag::default(),
         }
     }
@@ -253,10 +254,6 @@ impl MainLoop {
                 // Read the clock after receiving the event, never before.
                 self.io.now = clock::now();
             }
-            if let LogEvent::Lane(change @ (LaneEvent::Full(_) | LaneEvent::Available), _) = &event
-            {
-                self.is_log_full = matches!(change, LaneEvent::Full(_));
-            }
             self.replicas.on_log_event(&mut self.io, event);
         }
         found
@@ -276,6 +273,9 @@ impl MainLoop {
                 }
                 TransportEvent::Down(peer) => self.replicas.input(now, Input::PeerDown { peer }),
                 TransportEvent::Refused(refusal) => self.replicas.count_refused(refusal),
+                TransportEvent::Answered(question, answer) => {
+                    self.replicas.answered(&self.io, question, Ok(*answer))
+                }
                 TransportEvent::Resolve(member, name) => self.resolve(member, name),
                 TransportEvent::Identify(member, address) => self.identify(member, address),
             }
@@ -312,7 +312,9 @@ impl MainLoop {
     /// Asks the node at an address whether it is the member.
     fn identify(&self, member: Member, address: String) {
         let outlet = self.lookups.0.clone();
-        let inquiry = self.io.transport.inquiry();
+        let Some(inquiry) = self.io.transport.inquiry() else {
+            return;
+        };
         let spawned = spawn("raft-asking", move || {
             let found = inquiry.who_is(&address, IDENTIFY_TIMEOUT);
             if found.is_ok_and(|found| found.identity.member == member) {
@@ -343,4 +345,14 @@ impl Drop for MainLoop {
             self.replicas.record_panic(&self.io);
         }
     }
+}
+
+/// Creates a poller, its registry for sockets, and its waker.
+pub(crate) fn poller() -> Result<(Poll, Registry, Arc<Wakeup>), StartError> {
+    let system = StartError::system("cannot create a poller");
+    let poll = Poll::new().map_err(system)?;
+    let registry = poll.registry().try_clone().map_err(system)?;
+    let wakeup =
+        Wakeup::new(&registry, WAKER).map_err(StartError::system("cannot create a waker"))?;
+    Ok((poll, registry, wakeup))
 }

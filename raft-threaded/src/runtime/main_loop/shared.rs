@@ -16,13 +16,13 @@ use crossbeam_utils::Backoff;
 use mio::{Events, Poll};
 use raft_core::Time;
 
-use crate::base::channel::Sender;
-use crate::base::clock::until;
-use crate::base::inbox::Wakeup;
-use crate::base::mutex::lock;
-use crate::base::serving::Service;
+use crate::error::StopError;
+use crate::mutex::lock;
+use crate::os::clock::until;
 use crate::runtime::main_loop::{MainLoop, Next, PANICKED, Raised, Turn, dispose, wait};
-use crate::types::error::StopError;
+use crate::threads::channel::Sender;
+use crate::threads::inbox::Wakeup;
+use crate::threads::serving::Service;
 
 /// Maximum number of rounds that a client drives before the thread takes over. One request needs fewer.
 const ROUNDS: usize = 16;
@@ -35,11 +35,6 @@ pub(crate) trait AnyLoop: Send {
 
 impl AnyLoop for MainLoop {
     fn turn(&mut self, events: &Events) -> Next {
-        // Without a log thread, nothing else checks whether a full disk has space again. Heartbeats ensure regular
-        // turns.
-        if self.is_log_full {
-            self.log.try_again();
-        }
         let mut turn = Self::turn(self, events);
         loop {
             match turn {
@@ -227,9 +222,9 @@ mod tests {
     use mio::Token;
 
     use super::*;
-    use crate::base::channel;
-    use crate::base::clock;
-    use crate::base::threads::spawn;
+    use crate::os::clock;
+    use crate::threads::channel;
+    use crate::threads::spawn;
 
     /// A server that reports the thread that drives it, and returns the results it is sent.
     struct Told {

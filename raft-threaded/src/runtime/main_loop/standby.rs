@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use raft_core::Span;
 
-use crate::base::clock;
-use crate::base::mutex::lock;
+use crate::mutex::lock;
+use crate::os::clock;
 
 /// Checks without a call after which the waiting thread sleeps until it is woken.
 const QUIET_CHECKS: u32 = 64;

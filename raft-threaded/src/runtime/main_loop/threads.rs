@@ -16,16 +16,16 @@ use mio::{Events, Poll};
 use raft_core::{Options, Span};
 use tracing::warn;
 
-use crate::base::channel::{Receiver, RecvTimeoutError, Sender, bounded};
-use crate::base::clock::until;
-use crate::base::inbox::{Inbox, Outlet, Wakeup, inbox};
-use crate::base::serving::Service;
-use crate::base::threads::spawn;
+use crate::error::StopError;
+use crate::os::clock::until;
 use crate::runtime::main_loop::io::Job;
 use crate::runtime::main_loop::standby::Standby;
 use crate::runtime::main_loop::{MainLoop, Next, PANICKED, Turn, dispose, wait};
 use crate::storage::disk::file::FileDisk;
-use crate::types::error::StopError;
+use crate::threads::channel::{Receiver, RecvTimeoutError, Sender, bounded};
+use crate::threads::inbox::{Inbox, Outlet, Wakeup, inbox};
+use crate::threads::serving::Service;
+use crate::threads::spawn;
 
 /// Maximum number of readiness events per round.
 const EVENTS: usize = 1_024;

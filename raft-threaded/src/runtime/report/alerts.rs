@@ -9,7 +9,7 @@ use raft_core::{
 use tracing::{Level, debug, error, info, warn};
 
 use super::{Reporter, View};
-use crate::base::advice::Advised;
+use crate::error::advice::Advised;
 
 impl Reporter {
     pub(crate) fn observe(&mut self, view: &View<'_>, observation: &Observation) {
@@ -236,7 +236,7 @@ mod tests {
     use raft_core::Index;
 
     use super::*;
-    use crate::base::fixtures::{assert_contains, entry_id, member};
+    use crate::fixtures::{assert_contains, entry_id, member};
 
     /// Returns the log line of node 1 about an alert.
     fn said(alert: &Alert, disk: DiskHealth) -> String {

@@ -12,12 +12,12 @@ use tracing::info;
 
 use super::View;
 use super::diagnosis::membership_change;
-use crate::base::advice::Advised;
+use crate::error::ClientError;
+use crate::error::advice::Advised;
+use crate::error::retry::Retry;
+use crate::membership::MemberRole;
 use crate::runtime::report::diagnosis::troubles;
 use crate::runtime::request::{AdminOp, AdminOutcome, LeaderOp, LocalOp, MemberOp};
-use crate::types::error::ClientError;
-use crate::types::membership::MemberRole;
-use crate::types::retry::Retry;
 
 /// How soon a client repeats a refused order. `raft-kv` does so five times a second, on a new connection each time.
 const REPEATED_WITHIN: Span = Span::from_millis(2_000);

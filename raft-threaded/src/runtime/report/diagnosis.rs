@@ -6,11 +6,11 @@ use raft_core::collections::{VecMap, sort_by};
 use raft_core::{DiskHealth, Member, Members, NodeId, RoleKind, Span, Status, Time};
 
 use super::links::LinkReports;
-use crate::base::advice::Advised;
-use crate::base::{clock, tolerance};
+use crate::error::advice::Advised;
+use crate::error::names;
+use crate::os::clock;
+use crate::runtime::member_state;
 use crate::transport::{Contact, PeerTransport};
-use crate::types::error::names;
-use crate::types::standing;
 
 /// Why there is no leader, if this node sees no fault.
 const NO_KNOWN_CAUSE: &str = "this node hears from none; the status of the other nodes shows whether they have one, or why they cannot vote";
@@ -109,7 +109,7 @@ pub(crate) fn why_no_leader(
     status: &Status<'_>,
     troubles: &VecMap<Member, String>,
 ) -> Option<String> {
-    if status.leader.is_some() || standing::refusal(status, clock::now()).is_some() {
+    if status.leader.is_some() || member_state::refusal(status, clock::now()).is_some() {
         return None;
     }
     let cause = cause_of_no_leader(status, troubles);
@@ -186,7 +186,7 @@ pub(crate) fn failures_tolerated(
             voters.contains(member) && answers && *disk == DiskHealth::Healthy
         });
         let able: Vec<NodeId> = able.map(|(member, ..)| member.node).collect();
-        tolerance::failures_tolerated(voters.len(), &able, |from, to| {
+        raft_core::quorum::failures_tolerated(voters.len(), &able, |from, to| {
             links.is_broken(from, to, now)
         })
     };

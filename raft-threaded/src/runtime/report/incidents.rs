@@ -5,7 +5,7 @@
 use raft_core::record::Occasion;
 use raft_core::{Alert, HaltReason, Span, Time};
 
-use crate::base::clock;
+use crate::os::clock;
 
 /// The memory for the latest calls of a node.
 pub(crate) const MEMORY_BYTES: usize = 32 << 20;
@@ -95,5 +95,5 @@ pub(crate) fn occasion(reason: &str) -> Occasion {
 
 /// Returns the time of the calendar, in nanoseconds since 1970.
 pub(super) fn unix_nanos() -> u64 {
-    clock::span(clock::since_1970()).0
+    Span::from(clock::since_1970()).0
 }

@@ -10,7 +10,7 @@ use raft_core::{
 use tracing::{debug, info, warn};
 
 use super::{Reporter, View};
-use crate::base::log_limit::LogLimit;
+use crate::log_limit::LogLimit;
 use crate::runtime::report::diagnosis::{troubles, why_no_leader, writes_fail};
 
 /// An ongoing time in which clients are not served: without a leader, or with one that cannot write.

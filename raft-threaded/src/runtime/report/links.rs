@@ -91,7 +91,7 @@ mod tests {
     use raft_core::StorageId;
 
     use super::*;
-    use crate::base::tolerance::failures_tolerated;
+    use raft_core::quorum::failures_tolerated;
 
     #[test]
     fn a_report_counts_until_it_is_old() {

@@ -15,7 +15,7 @@ mod status;
 pub(crate) mod summary;
 
 use raft_core::record::{Journal, Kind};
-use raft_core::replica::{self, FormationWait, RequestError};
+use raft_core::replica::{self, FormationWait, MachineCall, RequestError};
 use raft_core::{ClusterId, NodeId, RequestId, RoleKind, Span, Status, Time};
 use tracing::{info, warn};
 
@@ -27,12 +27,12 @@ use self::links::LinkReports;
 use self::silent_peers::SilentPeers;
 use self::slow_calls::Busy;
 pub(crate) use self::status::{LostSnapshot, ProcessStatus, SnapshotFailure};
-use crate::base::advice::Advised;
-use crate::base::clock;
+use crate::error::ClientError;
+use crate::error::advice::Advised;
+use crate::error::retry::Failure;
+use crate::os::clock;
+use crate::status::health::{Causes, HealthIssue, Troubles};
 use crate::transport::PeerTransport;
-use crate::types::error::ClientError;
-use crate::types::retry::Failure;
-use crate::types::trouble::{Causes, HealthIssue, Troubles};
 
 /// A node and its connections at one time.
 pub(crate) struct View<'a> {
@@ -57,6 +57,8 @@ pub(crate) struct Reporter {
     /// Whether slow links were logged, and their end was not.
     has_slow_links: bool,
     busy: Option<Busy>,
+    /// The longest slow call of the state machine in the present turn.
+    pub(crate) slow_call: Option<MachineCall>,
     /// No slow call of the state machine is logged before this time.
     quiet_until: Time,
     /// The present stall of the disk, if any.

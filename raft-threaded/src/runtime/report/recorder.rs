@@ -9,16 +9,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raft_core::record::{Archive, Kind, Note};
-use raft_core::{NodeId, Time};
+use raft_core::{NodeId, Span, Time};
 use tracing::{error, warn};
 
 use super::incidents::unix_nanos;
-use crate::base::channel::{Receiver, RecvTimeoutError, Sender, bounded};
-use crate::base::clock;
-use crate::base::log_limit::LogLimit;
-use crate::base::threads::spawn;
+use crate::log_limit::LogLimit;
+use crate::os::clock;
 use crate::storage::folder::history::{self, Ending};
 use crate::storage::folder::saved_recordings::{self, Cause, Saved};
+use crate::threads::channel::{Receiver, RecvTimeoutError, Sender, bounded};
+use crate::threads::spawn;
 
 /// The interval at which the thread notes that the process runs.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -154,7 +154,7 @@ impl Writer {
     fn run(&mut self, jobs: &Receiver<Job>) {
         self.unwritten = history::ending(&self.data, false);
         loop {
-            let due = clock::now() + clock::span(INTERVAL);
+            let due = clock::now() + Span::from(INTERVAL);
             let job = jobs.recv_timeout(INTERVAL);
             self.note_pause(due);
             match job {
@@ -177,7 +177,7 @@ impl Writer {
     /// Notes a gap if this thread woke long after it was due. Clients may have waited in vain, and the node has seen none of it.
     fn note_pause(&mut self, due: Time) {
         let late = clock::now() - due;
-        if late >= clock::span(INTERVAL) {
+        if late >= Span::from(INTERVAL) {
             let mut gap = Note::new(due, Kind::Gap, "its process was paused");
             gap.length = late;
             self.add(vec![gap]);

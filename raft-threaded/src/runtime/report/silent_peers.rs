@@ -7,7 +7,7 @@
 use raft_core::{NodeId, Options, Status, Time};
 use tracing::info;
 
-use crate::base::log_limit::LogLimit;
+use crate::log_limit::LogLimit;
 
 /// Election timeouts for which the result of a round counts, besides the time that the next one
 /// takes. That is longer than the pause between two rounds.

@@ -9,7 +9,7 @@ use raft_core::{Span, Time};
 use tracing::warn;
 
 use super::Reporter;
-use crate::base::clock;
+use crate::os::clock;
 
 /// The interval between warnings of slow calls of the state machine.
 const QUIET: Span = Span::from_millis(10_000);
@@ -56,7 +56,8 @@ impl fmt::Display for Busy {
 impl Reporter {
     /// Reports a turn that lasted so long that other nodes may have elected another leader, or a slow call of the state
     /// machine during which another thread went on with the node.
-    pub(crate) fn note_turn(&mut self, start: Time, call: Option<MachineCall>) {
+    pub(crate) fn note_turn(&mut self, start: Time) {
+        let call = self.slow_call.take();
         let until = clock::now();
         let took = until - start;
         let long = self.election_timeout;

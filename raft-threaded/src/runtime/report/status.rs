@@ -17,17 +17,17 @@ use super::diagnosis::{
     failures_tolerated, is_reachable, membership_change, troubles, why_no_leader,
 };
 use super::leader_changes::LeaderChanges;
-use crate::base::clock;
-use crate::runtime::front::Served;
+use crate::error::ClientError;
+use crate::os::clock;
+use crate::runtime::front::FrontStatus;
+use crate::runtime::member_state;
 use crate::runtime::resources::Measured;
-use crate::transport::PeerTransport;
-use crate::types::error::ClientError;
-use crate::types::log_stats::LogStats;
-use crate::types::standing;
-use crate::types::status::{
+use crate::status::log_stats::LogStats;
+use crate::status::{
     DivergenceStatus, FormatsStatus, LeaderChangeStatus, MachineCallsStatus, MemberStatus,
     NodeStatus, ReceivingStatus, ReplicationStatus, ServerStatus,
 };
+use crate::transport::PeerTransport;
 
 /// The state of the process in which a replica runs.
 pub(crate) struct ProcessStatus<'a> {
@@ -60,21 +60,22 @@ impl<'a, S: StateMachine> From<&'a Replica<S>> for ReplicaStatus<'a> {
             disk_limit: None,
             halted: status.halted,
             commands_version: replica.known_versions().commands,
-            agreed_version: replica.agreed_version(),
-            holds_versions: replica.holds_versions(),
-            troubles: replica.troubles(clock::now(), standing::ABANDONED_AFTER),
+            agreed_version: replica.agreed_versions().commands,
+            holds_versions: replica.diagnostics().holds_versions,
+            troubles: replica.troubles(clock::now(), member_state::ABANDONED_AFTER),
             lost_snapshot: None,
             less_room: None,
             waiting_for: None,
             in_other_clusters: Vec::new(),
         };
+        let diagnostics = replica.diagnostics();
         Self {
             status,
             node,
-            receiving: replica.receiving(),
-            divergence: replica.divergence(),
-            compared: replica.compared(),
-            machine_calls: replica.machine_calls(),
+            receiving: diagnostics.receiving,
+            divergence: diagnostics.divergence,
+            compared: diagnostics.compared,
+            machine_calls: diagnostics.machine_calls,
         }
     }
 }
@@ -106,6 +107,26 @@ impl Reporter {
         } else if let SnapshotDone::ReceivedAll(_, Ok(_)) = done {
             self.snapshot_failure = None;
         }
+    }
+
+    /// Notes the result of a look at the latest snapshot. Returns whether its loss is news.
+    pub(crate) fn note_check(&mut self, id: EntryId, result: &Result<(), SnapshotError>) -> bool {
+        let is_missing = |error: &SnapshotError| matches!(error, SnapshotError::Missing { .. });
+        let is_known = self
+            .lost_snapshot
+            .as_ref()
+            .is_some_and(|lost| lost.id == id);
+        match result {
+            // A file that was moved away may be back.
+            Ok(()) => drop(self.lost_snapshot.take_if(|lost| is_missing(&lost.error))),
+            Err(error) if is_missing(error) && !is_known => {
+                let error = error.clone();
+                self.lost_snapshot = Some(LostSnapshot { id, error });
+                return true;
+            }
+            Err(_) => {}
+        }
+        false
     }
 
     /// Returns the error for a request that got no snapshot.
@@ -166,7 +187,7 @@ impl Reporter {
         &self,
         process: ProcessStatus<'_>,
         replica: ReplicaStatus<'_>,
-        served: Served,
+        front: FrontStatus,
     ) -> ServerStatus {
         let transport = process.transport;
         let log = process.log;
@@ -174,9 +195,8 @@ impl Reporter {
         let status = &replica.status;
         let now = clock::now();
         let troubles = troubles(status, transport, now);
-        let data_limit = served.data.map(|[_, limit]| limit);
         let node = NodeStatus {
-            less_room: served.less_room.map(str::to_string),
+            less_room: front.less_room.map(str::to_string),
             disk_limit: measured.disk_limit.map(|limit| limit.to_string()),
             ..self.with_reports(replica.node, status)
         };
@@ -188,12 +208,12 @@ impl Reporter {
             node,
             id: status.identity.member.node.0,
             role: status.role.as_str().to_string(),
-            standing: standing::name(status, now),
+            standing: member_state::name(status, now),
             term: status.term.0,
             leader: status.leader.map(|leader| leader.node.0),
             no_leader: waiting_for.or_else(|| why_no_leader(status, &troubles)),
             silent_peers,
-            writes_fail: self.why_writes_fail(status, served.no_room),
+            writes_fail: self.why_writes_fail(status, front.no_room),
             leader_change: leader_change(status, &self.leader_changes),
             leader_changes: self.leader_changes.counts.clone(),
             commit_index: status.commit_index.0,
@@ -203,7 +223,7 @@ impl Reporter {
             last_index: status.last.index.0,
             snapshot_id: status.snapshot.map(|id| id.to_string()),
             snapshot_failure: self.snapshot_failure.as_ref().map(ToString::to_string),
-            receiving: replica.receiving.map(ReceivingStatus::from),
+            receiving: replica.receiving.map(receiving),
             durable_index: status.durable.0,
             recovering: status.recovering.map(|index| index.0),
             disk_losses: self.disk_losses,
@@ -222,22 +242,22 @@ impl Reporter {
             divergence: replica.divergence.map(divergence),
             compared_index: replica.compared.map(|index| index.0),
             pending_requests: status.pending_requests,
-            clients: served.clients,
-            commands: served.commands,
-            client_memory_bytes: served.memory.map(|[bytes, _]| bytes),
-            client_memory_limit_bytes: served.memory.map(|[_, limit]| limit),
-            data_bytes: served.data.map(|[bytes, _]| bytes),
-            data_limit_bytes: data_limit.filter(|limit| *limit < u64::MAX),
+            clients: front.clients,
+            commands: front.commands,
+            client_memory_bytes: front.client_memory_bytes,
+            client_memory_limit_bytes: front.client_memory_limit_bytes,
+            data_bytes: front.data_bytes,
+            data_limit_bytes: front.data_limit_bytes,
             log_syncs: log.wal.syncs,
             log_writes: log.wal.persists,
             log_bytes: log.wal.bytes,
             log_sync_times: log.sync_times,
             machine_calls: machine_calls(&replica.machine_calls),
             refused_messages: status.refused.unexpected(),
-            refused_clients: served.refused,
-            refuses_clients: served.is_full,
+            refused_clients: front.refused_clients,
+            refuses_clients: front.refuses_clients,
             halted: status.halted.map(|reason| reason.to_string()),
-            keys: served.keys,
+            keys: front.items,
             space: measured.space,
             memory_bytes: measured.memory_bytes,
             memory_limit_bytes: measured.memory_limit_bytes,
@@ -260,6 +280,14 @@ fn why_waiting(wait: &FormationWait, silent_peers: &[String]) -> String {
         parts.push("the leader's status shows whether it can reach this node".to_string());
     }
     parts.join("; ")
+}
+
+fn receiving(receiving: Receiving) -> ReceivingStatus {
+    ReceivingStatus {
+        snapshot_id: receiving.id.to_string(),
+        received_bytes: receiving.written,
+        total_bytes: receiving.total,
+    }
 }
 
 fn formats() -> FormatsStatus {

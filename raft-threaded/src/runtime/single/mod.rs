@@ -1,8 +1,9 @@
-//! The only replica of a server, with its own log and its own snapshot threads.
+//! The engine of a server, with its own log and its own snapshot threads.
 //!
 //! Read first: [`LocalReplicas`], through which the main loop drives it.
 
-mod formation;
+mod nodes;
+mod outputs;
 mod peers;
 mod snapshots;
 
@@ -11,58 +12,59 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use mio::Registry;
+use raft_core::engine::{AskError, Engine, LogResult, Output};
+use raft_core::groups::ReplicaId;
 use raft_core::record::{Kind, Note};
-use raft_core::replica::{
-    Formation, MachineFailure, Output, Replica, SnapshotBackoff, SnapshotJob, StateMachine,
-};
-use raft_core::wal::{DiskError, LaneEvent, LogTask};
-use raft_core::{
-    Action, Body, Envelope, Event, Input, Member, Observation, Options, Refusal, RequestId,
-    RestoreError, Restored, Span, Time,
-};
-use tracing::{error, info};
+use raft_core::replica::{MachineFailure, ReplicaInput, StateMachine, Task};
+use raft_core::wal::{DiskError, LaneEvent};
+use raft_core::{Body, Envelope, Event, Input, Member, Options, Refusal, RequestId, Time};
+use tracing::error;
 
-use self::formation::FormationDriver;
-use crate::base::clock;
-use crate::base::inbox::{Inbox, Wakeup, inbox};
+use crate::error::StopError;
+use crate::log_limit::LogLimit;
+use crate::os::clock;
 use crate::runtime::front::Front;
 use crate::runtime::group::calls::{Addressed, Call, CallOutlet};
-use crate::runtime::group::machine_calls::{MachineJob, report_overdue_deadline};
-use crate::runtime::group::{CALLS, Group, GroupState, SendMachine, id_of};
+use crate::runtime::group::machine_calls::MachineJob;
+use crate::runtime::group::{CALLS, Group, GroupState, SendMachine};
 use crate::runtime::main_loop::io::{Io, Job, LocalReplicas};
-use crate::runtime::report::Reporter;
-use crate::runtime::report::alerts::report_halt;
-use crate::runtime::report::incidents::{self, MEMORY_BYTES};
-use crate::runtime::report::{links, recorder};
+use crate::runtime::report::{Reporter, links};
 use crate::runtime::request::Request;
-use crate::storage::log::writer::{LogEvent, LogJob};
-use crate::storage::snapshots::{SnapshotWorkers, StoredBeside, Work};
-use crate::storage::verdict::StoredVerdict;
-use crate::types::error::StopError;
+use crate::storage::log::writer::LogEvent;
+use crate::storage::snapshots::{SnapshotWorkers, Work};
+use crate::threads::inbox::{Inbox, Wakeup, inbox};
+use crate::transport::Reported;
 
+/// The most calls in which a front writes its last replies. A limit of time would cost the clients
+/// of a slow or paused process their replies.
+const LAST_FLUSHES_MAX: u32 = 1 << 20;
 /// Capacity of the queue of calls from in-process clients.
 const CALLS_WAITING: usize = 8_192;
-/// The interval between two comparisons of the members' states, unless `Server::compare_states` sets another one.
-const COMPARE_INTERVAL: Span = Span::from_millis(600_000);
 
-/// A replica, and the state that a server keeps for it.
+/// An engine, and the state that a server keeps for it.
 pub(crate) struct Single<S: StateMachine, F> {
-    replica: Replica<S>,
+    engine: Engine<S>,
+    options: Options,
     state: GroupState<S, F>,
-    snapshots: SnapshotWorkers<S::Image>,
-    backoff: SnapshotBackoff,
+    snapshots: SnapshotWorkers<S>,
+    /// The calls of the state machine that the latest drain has returned.
+    task: Option<Task<S>>,
     /// Whether the latest attempt to take a snapshot failed for lack of space.
     snapshot_lacks_space: bool,
-    /// When to look for the file of the latest snapshot. `None` while that is under way, and without a data folder.
-    check_snapshot_at: Option<Time>,
+    /// Limits the warnings about a verdict that cannot be stored.
+    verdict_warnings: LogLimit,
     /// Whether the log has no space for its next segment and the next snapshot.
     log_lacks_space: bool,
     /// The clients and orders that the ports for remote clients have refused, and how many of them the history has.
     pub(crate) refused_by_ports: Arc<AtomicU64>,
     noted_refusals: u64,
-    stored_verdict: StoredVerdict,
-    peers: FormationDriver<S>,
+    /// The changes of the formation in progress: the id of the engine, and that in the history.
+    own_changes: Vec<(RequestId, RequestId)>,
+    /// For threads that ask other nodes.
+    outlet: CallOutlet<S>,
     calls: Inbox<Addressed<S>>,
+    /// The latest id that the front has taken. It may hold a request back, and pass it later.
+    last_front_id: RequestId,
     /// Forwarded proposals that wait for the front. Each peer limits how many it has in flight.
     held: Vec<Input>,
     outputs: Vec<Output<S>>,
@@ -70,66 +72,54 @@ pub(crate) struct Single<S: StateMachine, F> {
 }
 
 impl<S: SendMachine, F: Front<S>> Single<S, F> {
-    /// Creates the replica, and the outlet for its clients. If the server has threads of its own, it goes on during calls of
-    /// the state machine.
+    /// Returns the server's side of an engine, and the outlet for its clients.
     pub(crate) fn new(
-        (options, restored, stored): (Options, Restored, StoredBeside),
-        (machine, front): (S, F),
-        snapshots: SnapshotWorkers<S::Image>,
+        options: Options,
+        engine: Engine<S>,
+        front: F,
+        snapshots: SnapshotWorkers<S>,
         wakeup: &Arc<Wakeup>,
-        has_threads: bool,
-        seed: u128,
-    ) -> Result<(Self, CallOutlet<S>), RestoreError> {
-        let StoredBeside { verdict, formation } = stored;
-        let to = id_of(&restored);
-        let mut replica = Replica::new(clock::now(), options, restored, machine, seed)?;
-        replica.contain_panics();
-        replica.apply_from_memory();
-        replica.time_calls(clock::now);
-        if has_threads {
-            replica.defer_calls();
-        }
-        replica.record(MEMORY_BYTES);
-        replica.compare_states(COMPARE_INTERVAL);
-        if let Some(index) = verdict {
-            replica.recall_verdict(index);
-        }
-        if let Some(input) = Formation::first_input(&replica.status(), formation.as_deref()) {
-            let at = clock::now();
-            replica.handle(Event { at, input });
-        }
+    ) -> (Self, CallOutlet<S>) {
+        let status = engine.replica().status();
+        let to = ReplicaId {
+            group: status.identity.group,
+            store: status.identity.member.store,
+            boot: status.boot,
+        };
         let (outlet, calls) = inbox(CALLS_WAITING, wakeup);
         let outlet = CallOutlet { outlet, to };
-        let reporter = Reporter::new(&replica.status(), options.election_timeout);
+        let reporter = Reporter::new(&status, options.election_timeout);
         let single = Self {
-            replica,
+            engine,
+            options,
             state: GroupState::new(&options, front, reporter, outlet.clone()),
             snapshots,
-            backoff: SnapshotBackoff::new(&options),
+            task: None,
             snapshot_lacks_space: false,
-            check_snapshot_at: Some(clock::now()),
+            verdict_warnings: LogLimit::default(),
             log_lacks_space: false,
             refused_by_ports: Arc::default(),
             noted_refusals: 0,
-            stored_verdict: StoredVerdict::new(verdict.is_some()),
-            peers: FormationDriver::new(options, formation, outlet.clone()),
+            own_changes: Vec::new(),
+            outlet: outlet.clone(),
             calls,
+            last_front_id: RequestId(0),
             held: Vec::new(),
             outputs: Vec::new(),
             requests: Vec::new(),
         };
-        Ok((single, outlet))
+        (single, outlet)
     }
 
     const fn group(&mut self) -> Group<'_, S, F> {
-        let replica = &mut self.replica;
+        let replica = self.engine.replica_mut();
         let state = &mut self.state;
         Group { replica, state }
     }
 
     /// Whether the state machine can be read.
     fn has_machine(&self) -> bool {
-        !self.replica.is_calling() && self.replica.machine_failure().is_none()
+        !self.engine.replica().is_calling() && self.engine.replica().machine_failure().is_none()
     }
 
     /// Stops the server after a fatal disk error.
@@ -162,86 +152,6 @@ impl<S: SendMachine, F: Front<S>> Single<S, F> {
             self.state.reporter.journal.add(note);
         }
     }
-
-    /// Updates the transport after the node has joined or left a cluster.
-    fn follow_identity(&mut self, io: &mut Io) {
-        let identity = self.replica.identity();
-        if identity != io.transport.identity() {
-            info!(cluster = %identity.cluster, store = %identity.member.store, "the node's identity has changed");
-            io.transport.set_identity(identity, io.now, &io.registry);
-            self.follow_list(io);
-        }
-    }
-
-    fn on_output(&mut self, io: &mut Io, output: Output<S>) {
-        match output {
-            Output::Action(action) => self.on_action(io, action),
-            Output::Reply { .. }
-            | Output::Done { .. }
-            | Output::Registered { .. }
-            | Output::Snapshot { .. } => self.group().end_request(io, output),
-            Output::TakeSnapshot { .. }
-            | Output::RestoreSnapshot { .. }
-            | Output::ReadChunk(_)
-            | Output::BeginReceive { .. }
-            | Output::WriteChunk { .. }
-            | Output::FinishReceive { .. }
-            | Output::RetainSnapshots { .. } => {
-                let job = output.into_snapshot_job().expect("each of them has a job");
-                self.queue_snapshot_work(io, Work::Job(job));
-            }
-        }
-    }
-
-    fn on_action(&mut self, io: &mut Io, action: Action) {
-        match action {
-            Action::Send(envelope) => io.transport.send(envelope, &mut io.transport_events),
-            Action::Persist(persist) => io.log_jobs.push(LogJob::Write(LogTask::Persist(persist))),
-            Action::ReadLog(read) => io.log_jobs.push(LogJob::Read(read)),
-            Action::CompactLog(up_to) => io.log_jobs.push(LogJob::Write(LogTask::Compact(up_to))),
-            Action::Wipe { store } => {
-                // The log is wiped only after all work on snapshots has ended.
-                self.snapshots.end();
-                io.recorder.complete(recorder::Job::Erase);
-                io.log_jobs.push(LogJob::Write(LogTask::Wipe(store)));
-            }
-            Action::Observed(observation) => {
-                self.state
-                    .reporter
-                    .observe(&io.view(self.replica.status()), &observation);
-                self.group().keep_history(io);
-                if let Observation::Configuration { id, configuration } = observation {
-                    self.state.admin.configured(id, &configuration);
-                    if !self.follow_list(io) {
-                        io.transport.set_members(&configuration, io.now);
-                    }
-                }
-            }
-            Action::Alert(alert) => {
-                let view = io.view(self.replica.status());
-                self.state
-                    .reporter
-                    .alert(&view, &alert, self.replica.divergence());
-                self.group().record_alert(io, &alert);
-            }
-            Action::Halt(reason) => {
-                report_halt(reason);
-                if incidents::is_recorded(reason) {
-                    self.group()
-                        .record_now(io, &format!("the node halted: {reason}"));
-                }
-                io.stop(Err(StopError::Halted(reason)));
-            }
-            Action::Apply { .. }
-            | Action::Resolve { .. }
-            | Action::TakeSnapshot
-            | Action::RestoreSnapshot { .. }
-            | Action::ReceiveSnapshot { .. } => {
-                unreachable!("the replica carries out these actions itself")
-            }
-            other => unreachable!("unknown action: {other:?}"),
-        }
-    }
 }
 
 impl<S: SendMachine, F: Front<S>> LocalReplicas for Single<S, F> {
@@ -250,7 +160,8 @@ impl<S: SendMachine, F: Front<S>> LocalReplicas for Single<S, F> {
     }
 
     fn input(&mut self, at: Time, input: Input) {
-        self.group().input(at, input);
+        self.state.takes_writes = false;
+        self.engine.handle(Event { at, input });
     }
 
     fn receive(&mut self, now: Time, envelope: Box<Envelope>) {
@@ -272,80 +183,75 @@ impl<S: SendMachine, F: Front<S>> LocalReplicas for Single<S, F> {
         }
     }
 
+    fn answered(&mut self, io: &Io, question: u64, answer: Result<Reported, AskError>) {
+        self.on_answer(io, question, answer);
+    }
+
     fn on_log_event(&mut self, io: &mut Io, event: LogEvent) {
-        let input = match event {
-            LogEvent::Lane(event, stats) => {
+        match event {
+            LogEvent::Engine(done, stats) => {
                 io.log_stats = stats;
-                match event {
-                    LaneEvent::Input(input) => input,
-                    LaneEvent::Full(needed) => {
-                        self.log_lacks_space = true;
-                        self.backoff.log_needs(Some(needed))
-                    }
-                    LaneEvent::Available => {
-                        self.log_lacks_space = false;
-                        self.retry_snapshot(io);
-                        self.backoff.log_needs(None)
-                    }
-                    LaneEvent::RunningOut => {
-                        self.log_lacks_space = true;
-                        return self.replica.make_room(io.now);
-                    }
-                    other => unreachable!("unknown event: {other:?}"),
+                if let LogResult::Lane(LaneEvent::RunningOut | LaneEvent::Full(_)) = done.result {
+                    self.log_lacks_space = true;
+                } else if let LogResult::Lane(LaneEvent::Available) = done.result {
+                    self.log_lacks_space = false;
+                    // The replica repeats that snapshot now.
+                    self.snapshot_lacks_space = false;
                 }
+                self.state.takes_writes = false;
+                self.engine.complete(io.now, done);
             }
-            LogEvent::Read(ticket, outcome) => Input::LogRead { ticket, outcome },
-            LogEvent::Failed(error) => return self.lose_disk(io, error),
-            LogEvent::Shared(_) => unreachable!("a server has a log of its own"),
-        };
-        self.input(io.now, input);
+            LogEvent::Failed(error) => self.lose_disk(io, error),
+            LogEvent::Shared(_) | LogEvent::VerdictFailed(..) => {
+                unreachable!("a server has a log of its own")
+            }
+        }
     }
 
     fn count_refused(&mut self, refusal: Refusal) {
-        self.replica.count_refused(refusal);
+        let input = ReplicaInput::MessageRefused(refusal);
+        self.engine.replica_mut().report(clock::now(), input);
     }
 
     fn take_input(&mut self, io: &mut Io) -> bool {
         self.group().report_hanging_machine(io);
-        report_overdue_deadline(&mut self.replica);
         self.take_snapshot_events(io);
-        self.state.needed_bytes = self.backoff.needed_bytes();
         let mut taken = 0;
         while taken < CALLS
             && let Some((_, call)) = self.calls.take()
         {
-            if let Call::Formation(call) = call {
-                self.on_formation_call(io, call);
+            if let Call::Peers(call) = call {
+                self.on_peers_call(io, call);
             } else {
                 self.group().on_call(io, call);
+                self.pass_order(io);
             }
             taken += 1;
         }
         self.take_requests(io);
-        if self.state.admin.next_deadline().is_some() {
-            self.group().poll_admin(io);
-        }
-        if self.peers.next_deadline().is_some_and(|due| due <= io.now) {
-            self.poll_formation(io);
-        }
-        if self.peers.lacks_record {
-            self.record_use_without_list(io);
-        }
         // Tick last, so that a message from the leader that has arrived prevents an election timeout.
-        let deadline = self.replica.next_deadline();
+        let deadline = self.engine.next_deadline();
         if deadline.is_some_and(|due| due <= io.now) {
+            if self.engine.has_open_requests() {
+                self.before_administration(io);
+            }
             self.input(io.now, Input::Tick);
+            self.report_formation(io.now);
         }
         if self.state.reporter.is_due(io.now) {
-            self.state.reporter.check(&io.view(self.replica.status()));
+            self.state
+                .reporter
+                .check(&io.view(self.engine.replica().status()));
             self.state.reporter.link_reports.send(
-                &self.replica.status(),
+                &self.engine.replica().status(),
                 &mut *io.transport,
                 io.now,
             );
             self.note_refusals_of_ports(io.now);
             if let Some(bytes) = io.resources.spare_bytes() {
-                self.replica.set_free_disk_bytes(bytes);
+                self.engine
+                    .replica_mut()
+                    .report(io.now, ReplicaInput::FreeDiskBytes(bytes));
             }
             self.group().keep_history(io);
         }
@@ -354,20 +260,28 @@ impl<S: SendMachine, F: Front<S>> LocalReplicas for Single<S, F> {
 
     fn take_requests(&mut self, io: &mut Io) {
         let mut requests = core::mem::take(&mut self.requests);
-        let replica = &self.replica;
+        let replica = self.engine.replica();
         let machine = self.has_machine().then(|| replica.unchecked_machine());
-        let served = self.state.front.served();
-        let backoff = &self.backoff;
+        let served = self.state.front.status();
         let status = || {
-            self.state
-                .reporter
-                .status(io.status(backoff.needed_bytes()), replica.into(), served)
+            let process = io.status(replica.diagnostics().needed_bytes);
+            self.state.reporter.status(process, replica.into(), served)
         };
-        self.state
-            .front
-            .take_requests(&mut self.state.ids, machine, &status, &mut requests);
+        let ids = &mut self.state.ids;
+        let before = ids.last();
+        let front = &mut self.state.front;
+        front.take_requests(ids, machine, &status, &mut requests);
+        if ids.last() > before {
+            self.last_front_id = ids.last();
+        }
         for (id, request) in requests.drain(..) {
+            // Otherwise the front could get the reply of a client in this process.
+            assert!(
+                id <= self.last_front_id && self.state.waiters.get(id).is_none(),
+                "expected an id from the `ids` of `Front::take_requests`, found {id}"
+            );
             self.group().on_request(io, id, request);
+            self.pass_order(io);
         }
         self.requests = requests;
         if self.may_release_held() {
@@ -380,37 +294,33 @@ impl<S: SendMachine, F: Front<S>> LocalReplicas for Single<S, F> {
     fn carry_out(&mut self, io: &mut Io) -> bool {
         self.state.takes_writes = false;
         let mut outputs = core::mem::take(&mut self.outputs);
-        self.state.publisher.share_commit(io.now, &mut self.replica);
-        self.replica.drain(&mut outputs);
-        if let Some(failure) = self.replica.machine_failure() {
+        self.state
+            .publisher
+            .share_commit(io.now, self.engine.replica_mut());
+        self.engine.drain(&mut outputs);
+        if let Some(failure) = self.engine.replica().machine_failure() {
             self.lose_machine(io, Box::new(failure.clone()));
-            outputs.clear();
-        } else if let Some(panic) = self.replica.take_image_panic() {
-            self.state.reporter.note_snapshot_panic(panic);
+            // A task has the state machine, which must return to its replica. A verdict has to
+            // outlast this start.
+            outputs.retain(|output| matches!(output, Output::Call(_) | Output::Log(_)));
         }
-        self.follow_identity(io);
-        self.state.leadership.report(io.now, &self.replica);
-        if let Some(work) = self.stored_verdict.follow(io.now, &self.replica) {
-            self.queue_snapshot_work(io, work);
-        }
-        if let Some(state) = self.replica.take_frozen() {
-            self.queue_snapshot_work(io, Work::Job(SnapshotJob::Hash(state)));
-        }
-        self.group().begin_export(io);
-        while let Some(copy) = self.state.copies.pop() {
-            self.queue_snapshot_work(io, copy);
-        }
+        self.state.leadership.report(io.now, self.engine.replica());
         let has_outputs = !outputs.is_empty();
         for output in outputs.drain(..) {
             self.on_output(io, output);
         }
         self.outputs = outputs;
-        self.state.publisher.publish(io.now, &mut self.replica);
+        self.group().refuse_exports_if_halted(io);
+        while let Some(copy) = self.state.copies.pop() {
+            self.queue_snapshot_work(io, Work::Backup(copy));
+        }
+        self.state.publisher.publish(io.now, self.engine.replica());
         has_outputs
     }
 
     fn next_job(&mut self) -> Option<Job> {
-        self.group().due_calls()
+        let task = self.task.take();
+        self.group().due_calls(task)
     }
 
     fn take_back(&mut self, io: &mut Io, done: Job) {
@@ -422,12 +332,14 @@ impl<S: SendMachine, F: Front<S>> LocalReplicas for Single<S, F> {
         let at_hand = self.has_machine();
         let has_messages = at_hand && self.settle_front(io);
         let has_replies = self.state.front.flush(&io.registry);
-        self.state
-            .reporter
-            .note_turn(start, self.replica.take_longest_call());
+        self.state.reporter.note_turn(start);
         if io.stopping.is_some() {
             self.group().end_history(io);
-            while self.state.front.flush(&io.registry) {}
+            for _ in 0..LAST_FLUSHES_MAX {
+                if !self.state.front.flush(&io.registry) {
+                    break;
+                }
+            }
         }
         let front = &self.state.front;
         let has_requests = front.has_input() || at_hand && front.has_work();
@@ -438,15 +350,12 @@ impl<S: SendMachine, F: Front<S>> LocalReplicas for Single<S, F> {
         // Overdue work of the front waits for the state machine, which is being called.
         let front = self.state.front.next_deadline();
         let deadlines = [
-            self.replica.next_deadline(),
-            self.backoff.next_deadline(),
-            self.check_snapshot_at,
-            self.peers.next_deadline(),
+            self.engine.next_deadline(),
             self.state.next_deadline(),
             self.state
                 .reporter
                 .next_deadline(self.state.autosave.next.is_some() || self.state.front.has_notes()),
-            front.filter(|due| !self.replica.is_calling() || *due > now),
+            front.filter(|due| !self.engine.replica().is_calling() || *due > now),
         ];
         deadlines.into_iter().flatten().min()
     }

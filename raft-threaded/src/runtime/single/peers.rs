@@ -40,7 +40,7 @@ impl<S: SendMachine, F: Front<S>> Single<S, F> {
             has_sent: false,
             awaiting_commit: Vec::new(),
         };
-        self.state.front.settled(&self.replica, &mut peers);
+        self.state.front.settled(self.engine.replica(), &mut peers);
         let has_messages = peers.has_sent || !peers.awaiting_commit.is_empty();
         for peer in peers.awaiting_commit {
             self.input(io.now, Input::CommitAwaited { peer });

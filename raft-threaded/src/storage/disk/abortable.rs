@@ -44,6 +44,11 @@ impl<D: Disk> AbortableDisk<D> {
         }
     }
 
+    /// Returns the flag that aborts its operations.
+    pub(crate) fn ending(&self) -> Arc<AtomicBool> {
+        Arc::clone(&self.ending)
+    }
+
     fn go_on<T>(
         &mut self,
         name: &str,
@@ -105,6 +110,10 @@ impl<D: Disk> Disk for AbortableDisk<D> {
 
     fn list(&mut self) -> Result<Vec<String>, DiskError> {
         self.go_on(FILE, |disk| disk.list())
+    }
+
+    fn is_closed(&self) -> bool {
+        self.ending.load(Ordering::Relaxed)
     }
 
     fn block_bytes(&self) -> u64 {

@@ -13,16 +13,15 @@ use raft_core::{Span, Time};
 use rustix::io::Errno;
 use tracing::info;
 
-use crate::base::clock;
-use crate::base::disk_limit::DiskLimit;
+use crate::error::StartError;
+use crate::os::disk_limit::DiskLimit;
+use crate::os::{clock, private_files};
+use crate::status::SpaceStatus;
 #[cfg(target_os = "linux")]
 use crate::storage::disk::direct::{DirectWriter, Mode, Written};
 use crate::storage::disk::file_system::{Capacity, overwritten_block};
 use crate::storage::disk::lock::{FolderLock, LOCK_NAME, Tenure};
 use crate::storage::disk::new_file::folder_of;
-use crate::storage::disk::private;
-use crate::types::error::StartError;
-use crate::types::status::SpaceStatus;
 
 /// Bytes that a snapshot thread writes between two syncs. Small enough to delay a concurrent sync of the log by only
 /// a few milliseconds, and large enough to write at the speed of the device.
@@ -345,7 +344,7 @@ impl FileDisk {
         let made = directory.ancestors();
         let made = made.take_while(|above| !above.as_os_str().is_empty() && !above.is_dir());
         let made: Vec<&Path> = made.collect();
-        private::create_folder(directory)?;
+        private_files::create_folder(directory)?;
         for directory in made {
             File::open(folder_of(directory))?.sync_all()?;
         }
@@ -443,7 +442,7 @@ impl Disk for FileDisk {
             let made = Self::create_directory(&self.directory);
             made.map_err(|error| self.failed("creating the folder of", name, &error))?;
         }
-        let file = private::create(&path);
+        let file = private_files::create(&path);
         let file = file.map_err(|error| self.failed("creating", name, &error))?;
         Ok(NamedFile::new(file, name))
     }

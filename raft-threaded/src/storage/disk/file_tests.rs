@@ -7,7 +7,7 @@ use raft_core::{
 };
 
 use super::*;
-use crate::base::fixtures::{empty_write, noop};
+use crate::fixtures::{empty_write, noop};
 
 /// Returns which writes of 64 KiB cause a sync, out of two and a half steps. The file is a device that accepts
 /// all writes and cannot be synced.

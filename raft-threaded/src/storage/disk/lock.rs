@@ -17,9 +17,9 @@ use std::sync::{Arc, Mutex};
 use raft_core::wal::DiskError;
 use tracing::warn;
 
-use crate::base::mutex::lock;
-use crate::storage::disk::private;
-use crate::types::error::StartError;
+use crate::error::StartError;
+use crate::mutex::lock;
+use crate::os::private_files;
 
 pub(crate) const LOCK_NAME: &str = "lock";
 
@@ -117,7 +117,10 @@ impl FolderLock {
         let lock_path = directory.join(LOCK_NAME);
         let file = match only_reads {
             true => open_existing(&lock_path),
-            false => private::options().create(true).open(&lock_path).map(Some),
+            false => private_files::options()
+                .create(true)
+                .open(&lock_path)
+                .map(Some),
         };
         let file = match file.map_err(data)?.map(Locked::new).transpose() {
             Ok(file) => file,
@@ -259,7 +262,7 @@ fn open_existing(path: &Path) -> io::Result<Option<File>> {
         kinds.contains(&error.kind())
     };
     // NFS locks only files that are open for writing. Local file systems lock any.
-    match private::options().open(path) {
+    match private_files::options().open(path) {
         Ok(file) => Ok(Some(file)),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
         Err(error) if is_not_writable(&error) => Ok(File::open(path).ok()),

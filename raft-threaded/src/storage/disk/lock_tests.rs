@@ -1,4 +1,4 @@
-//! Tests of the lock that need its handles. `tests/raft_kv/locks.rs` has the others.
+//! Tests of the lock that need its handles. `tests/server/locks.rs` has the others.
 
 use super::*;
 

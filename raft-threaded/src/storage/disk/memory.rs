@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use raft_core::wal::{Disk, DiskError, RecoveryError, Wal};
 use raft_core::{ClusterId, Configuration, Member};
 
-use crate::base::mutex::lock;
+use crate::mutex::lock;
 use crate::storage::identity::identity_in;
 
 /// A directory of files in memory. Clones share the files, which exist until the last clone is dropped.
@@ -52,15 +52,6 @@ impl MemoryDisk {
         let mut disk = Self::new();
         Wal::create(&mut disk, identity_in(cluster, member), configuration)?;
         Ok(disk)
-    }
-
-    /// Creates the disk of a cluster of one.
-    #[cfg(test)]
-    pub(crate) fn of_one_voter() -> Self {
-        let node = raft_core::NodeId(1);
-        let store = raft_core::StorageId(1);
-        let member = Member { node, store };
-        Self::with_log(ClusterId(1), member, &Configuration::of_voters([member])).unwrap()
     }
 
     /// Creates an empty disk.

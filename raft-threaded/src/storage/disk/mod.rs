@@ -8,5 +8,4 @@ mod file_system;
 pub(crate) mod lock;
 pub(crate) mod memory;
 pub(crate) mod new_file;
-pub(crate) mod private;
 pub(crate) mod stream;

@@ -4,8 +4,8 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
-use crate::base::disk_limit::explained;
-use crate::storage::disk::private;
+use crate::os::disk_limit::explained;
+use crate::os::private_files;
 
 /// A file that is being written. If it is dropped before [`NewFile::publish`], nothing is left of it.
 #[derive(Debug)]
@@ -47,7 +47,7 @@ impl<'a> NewFile<'a> {
         here.as_mut_os_string().push(format!(".{random:08x}.part"));
         Ok(Self {
             to,
-            file: private::options().create_new(true).open(&here)?,
+            file: private_files::options().create_new(true).open(&here)?,
             here,
             is_named: true,
         })
@@ -105,7 +105,10 @@ fn nameless(folder: &Path) -> Option<(File, PathBuf)> {
     use std::os::unix::fs::OpenOptionsExt;
 
     let flags = rustix::fs::OFlags::TMPFILE.bits().cast_signed();
-    let file = private::options().custom_flags(flags).open(folder).ok()?;
+    let file = private_files::options()
+        .custom_flags(flags)
+        .open(folder)
+        .ok()?;
     let here = PathBuf::from(format!("/proc/self/fd/{}", file.as_raw_fd()));
     here.exists().then_some((file, here))
 }

@@ -13,9 +13,11 @@ use raft_core::replica::{Image, ImageError, ReplicaImage, Sink, Source};
 use raft_core::wal::{self, Chunk, Disk, DiskError, SnapshotError, SnapshotStore, Wal, WalOptions};
 use raft_core::{ClusterId, EntryId, Identity, Index, NodeId, Restored, Span};
 
-use crate::base::clock::since_1970;
-use crate::base::random::random;
-use crate::base::text;
+use crate::address::parse_member_address;
+use crate::error::remote::RemoteError;
+use crate::error::{ClientError, StartError};
+use crate::os::clock::since_1970;
+use crate::os::random::random;
 use crate::storage::disk::file::FileDisk;
 use crate::storage::disk::memory::MemoryDisk;
 use crate::storage::disk::new_file::{NewFile, folder_of};
@@ -24,9 +26,7 @@ use crate::storage::export::export_id;
 use crate::storage::folder::recovery;
 use crate::storage::folder::target::Target;
 use crate::storage::identity::{identity_in, new_member};
-use crate::types::address::parse_member_address;
-use crate::types::error::{ClientError, StartError};
-use crate::types::remote_error::RemoteError;
+use crate::text;
 
 /// Reasons why a backup was not written or not restored.
 #[derive(Debug, thiserror::Error)]

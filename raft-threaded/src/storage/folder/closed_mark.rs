@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
-use crate::storage::disk::private;
+use crate::os::private_files;
 
 const NAME: &str = "closed";
 
@@ -17,7 +17,7 @@ pub(crate) fn is_marked(data: &Path) -> io::Result<bool> {
 pub(crate) fn set_mark(data: &Path, is_closed: bool) -> io::Result<()> {
     let path = data.join(NAME);
     if is_closed {
-        private::create(&path)?.sync_all()?;
+        private_files::create(&path)?.sync_all()?;
     } else if let Err(error) = fs::remove_file(&path)
         && error.kind() != ErrorKind::NotFound
     {

@@ -19,9 +19,9 @@ use rustix::fs::{Timespec, Timestamps, UTIME_NOW, futimens};
 use super::listing::{create_subfolder, files_in, next_numbered};
 use super::recordings::RecordError;
 use super::saved_recordings::{self, HISTORY};
-use crate::base::clock::{since_1970, span};
+use crate::os::clock::since_1970;
+use crate::os::private_files;
 use crate::storage::disk::lock::{LOCK_NAME, is_in_use};
-use crate::storage::disk::private;
 
 /// The end of the names of files with notes.
 const NOTES: &str = ".log";
@@ -58,7 +58,7 @@ fn calendar(at: Time) -> SystemTime {
 fn modified(file: &Path) -> Option<Time> {
     let modified = file.metadata().ok()?.modified().ok()?;
     let since_1970 = modified.duration_since(SystemTime::UNIX_EPOCH).ok()?;
-    Some(Time(span(since_1970).0))
+    Some(Time(Span::from(since_1970).0))
 }
 
 /// Sets the time at which a file was modified. Only its owner may name a time. Other users with
@@ -79,7 +79,7 @@ fn set_modified(file: &fs::File, at: Time) -> io::Result<()> {
 
 /// Returns whether this process may not write a file, for example after its user id has changed.
 fn is_denied(file: &Path) -> bool {
-    let opened = private::options().open(file);
+    let opened = private_files::options().open(file);
     opened.is_err_and(|error| error.kind() == io::ErrorKind::PermissionDenied)
 }
 
@@ -95,7 +95,10 @@ pub(crate) fn append(data: &Path, node: NodeId, note: &Note) -> io::Result<()> {
     for file in all.iter().rev().skip(FILES_MAX - 1) {
         fs::remove_file(file)?;
     }
-    let mut file = private::options().append(true).create(true).open(newest)?;
+    let mut file = private_files::options()
+        .append(true)
+        .create(true)
+        .open(newest)?;
     let mut last = [0];
     let start = match file.metadata()?.len() {
         0 => History::header(node),
@@ -109,7 +112,7 @@ pub(crate) fn append(data: &Path, node: NodeId, note: &Note) -> io::Result<()> {
 /// Notes that the process still runs.
 pub(crate) fn touch(data: &Path, now: Time) -> io::Result<()> {
     files(data).last().map_or(Ok(()), |file| {
-        set_modified(&private::options().open(file)?, now)
+        set_modified(&private_files::options().open(file)?, now)
     })
 }
 
@@ -125,7 +128,7 @@ pub(crate) fn mark(data: &Path, lacks_since: Option<Time>) -> io::Result<()> {
     let marker = folder.join(new);
     // If a full disk refuses a new file, the old one has to do.
     let _ = take_over(&marker);
-    let marker = private::options().create(true).open(marker)?;
+    let marker = private_files::options().create(true).open(marker)?;
     lacks_since.map_or(Ok(()), |since| set_modified(&marker, since))
 }
 
@@ -135,7 +138,7 @@ fn take_over(marker: &Path) -> io::Result<()> {
         return Ok(());
     }
     let replacement = marker.with_file_name(REPLACEMENT);
-    private::create(&replacement)?;
+    private_files::create(&replacement)?;
     fs::rename(replacement, marker)
 }
 
@@ -155,7 +158,7 @@ fn is_original(data: &Path) -> bool {
     let changed = Duration::from_secs(lock.ctime().unsigned_abs())
         + Duration::from_nanos(lock.ctime_nsec().unsigned_abs());
     // Notes have whole milliseconds.
-    Time(span(changed).0) <= last.at + last.length + Span::from_millis(1)
+    Time(Span::from(changed).0) <= last.at + last.length + Span::from_millis(1)
 }
 
 /// Returns the notes that the folder implies about the last process: that it could not write all of its own, and that it is
@@ -245,7 +248,7 @@ pub fn collect_history(data: &Path) -> Result<Vec<Bytes>, RecordError> {
     let failed = |error| RecordError::of(data, error);
     let mut notes = ending(data, is_running);
     if !is_running && is_original(data) {
-        let now = Time(span(since_1970()).0);
+        let now = Time(Span::from(since_1970()).0);
         notes.push(since_the_end(data, now));
     }
     let ending = Ending { node: None, notes };

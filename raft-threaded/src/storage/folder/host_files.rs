@@ -5,9 +5,9 @@ use std::path::Path;
 use raft_core::GroupId;
 use raft_core::wal::{InspectedHostFile, SharedWal};
 
+use crate::error::StartError;
 use crate::storage::disk::file::FileDisk;
 use crate::storage::folder::{open_to_read, recovery};
-use crate::types::error::StartError;
 
 /// Reads the shared log and the snapshots of a stopped host, verifies them, and reports each file. Nothing is changed.
 ///

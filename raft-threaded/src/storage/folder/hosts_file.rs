@@ -14,8 +14,8 @@ use raft_core::NodeId;
 use raft_core::groups::Roster;
 use serde::{Deserialize, Serialize};
 
-use crate::base::mutex::lock;
-use crate::storage::disk::private;
+use crate::mutex::lock;
+use crate::os::private_files;
 
 const NAME: &str = "hosts.json";
 /// The name of the contents that are about to replace the file.
@@ -95,7 +95,7 @@ impl HostsFile {
         }
 
         let next = self.data.join(NEXT_NAME);
-        let mut file = private::create(&next)?;
+        let mut file = private_files::create(&next)?;
         file.write_all(&serde_json::to_vec(&wanted)?)?;
         file.sync_all()?;
         fs::rename(&next, self.data.join(NAME))?;

@@ -10,14 +10,14 @@ use raft_core::replica::{FirstSnapshot, FirstSnapshotError, ImportOptions, State
 use raft_core::wal::{RecoveryError, SnapshotError, WalOptions};
 use raft_core::{ClusterId, EntryId, Identity, NodeId, Restored};
 
-use crate::base::clock::since_1970;
-use crate::base::random::random;
+use crate::error::StartError;
+use crate::os::clock::since_1970;
+use crate::os::random::random;
 use crate::storage::disk::file::FileDisk;
 use crate::storage::folder::backup::{into_group_store, small_log};
 use crate::storage::folder::target::Target;
 use crate::storage::folder::{address_to_store, identity_of, recovery};
 use crate::storage::identity::{identity_in, new_member};
-use crate::types::error::StartError;
 
 /// The cluster that [`import`] has created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -17,20 +17,19 @@ pub(crate) mod target;
 
 use std::path::{Path, PathBuf};
 
+use raft_core::wal::is_witness;
 use raft_core::wal::{self, DiskError, InspectedFile, RecoveryError, Wal};
 use raft_core::{ClusterId, Configuration, Identity, Member, NodeId};
 
-use crate::base::disk_limit::DiskLimit;
-use crate::base::random::random;
+use crate::address::{InvalidAddress, check_not_for_listening, is_one_place, parse_member_address};
+use crate::error::{IMPORTING, SALVAGING, SALVAGING_MOVES, StartError};
+use crate::os::disk_limit::DiskLimit;
+use crate::os::private_files;
+use crate::os::random::random;
 use crate::storage::disk::file::FileDisk;
 use crate::storage::disk::new_file::folder_of;
-use crate::storage::disk::private;
 use crate::storage::folder::target::{has_interrupted_import, has_interrupted_salvage};
 use crate::storage::identity::{identity_in, new_member};
-use crate::types::address::{
-    InvalidAddress, check_not_for_listening, is_one_place, parse_member_address,
-};
-use crate::types::error::{IMPORTING, SALVAGING, SALVAGING_MOVES, StartError};
 
 /// An initial member of a new cluster: its id, its data folder and its address.
 #[doc(alias("peer"))]
@@ -293,7 +292,7 @@ pub fn inspect(data: &Path, show: impl FnMut(InspectedFile)) -> Result<(), Start
 pub(crate) fn open(directory: &Path) -> Result<FileDisk, StartError> {
     check_log(directory)?;
     let disk = FileDisk::open(directory)?;
-    if let Some(warning) = private::warning(directory) {
+    if let Some(warning) = private_files::warning(directory) {
         tracing::warn!("{warning}");
     }
     // The signal for a larger file ends most programs without a message.
@@ -369,11 +368,6 @@ fn is_log(name: &str) -> bool {
     name.ends_with(".wal")
 }
 
-/// Returns whether a file is the one that names the newest segment of a log.
-fn is_witness(name: &str) -> bool {
-    name.starts_with("newest-")
-}
-
 /// Names that a new node's folder may already contain: remains of an interrupted first attempt, and a directory that
 /// file systems create.
 const NOBODYS: [&str; 3] = ["fresh", "lost+found", SALVAGING];
@@ -423,7 +417,7 @@ pub(crate) fn recovery(directory: &Path, error: RecoveryError) -> StartError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::fixtures::assert_contains;
+    use crate::fixtures::assert_contains;
 
     /// Regression: the peers of this node dialled port 2 of `fd00::a`.
     #[test]

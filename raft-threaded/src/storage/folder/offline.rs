@@ -12,13 +12,14 @@ use raft_core::{
     Outcome, RequestId, RestoreError, Restored, StorageId, Time,
 };
 
-use crate::base::clock::since_1970;
-use crate::base::random::random;
+use crate::address::parse_member_address;
+use crate::error::orders::leave_error;
+use crate::error::{ClientError, StartError};
+use crate::membership::{Force, SoloOutcome};
+use crate::os::clock::since_1970;
+use crate::os::random::random;
 use crate::storage::disk::file::FileDisk;
 use crate::storage::folder::{open, open_to_read, recovery, saved_recordings};
-use crate::types::address::parse_member_address;
-use crate::types::error::{ClientError, StartError};
-use crate::types::membership::{Force, SoloOutcome};
 
 /// A node that only changes its folder sends no messages, so any seed will do.
 const OFFLINE_SEED: u128 = 0;
@@ -93,7 +94,9 @@ pub fn solo_stopped_at(
         |text| parse_member_address(text).map_err(|error| ClientError::address(text, error));
     let address = address.map(parse).transpose()?;
     let previewed = preview(data)?;
-    force.check(Admin::check_solo(&previewed.status()))?;
+    force
+        .check(Admin::check_solo(&previewed.status()))
+        .map_err(leave_error)?;
     let solo = Input::Solo {
         request: RequestId(1),
         expect: expect.unwrap_or(previewed.status().identity.cluster),
@@ -104,7 +107,9 @@ pub fn solo_stopped_at(
     rehearse(previewed, solo.clone())?;
 
     let mut stopped = Stopped::open(data)?;
-    force.check(Admin::check_solo(&stopped.node.status()))?;
+    force
+        .check(Admin::check_solo(&stopped.node.status()))
+        .map_err(leave_error)?;
     // All durable entries of an only voter are committed.
     let only_voter = Admin::check_solo(&stopped.node.status()).is_ok();
     let identity = stopped.node.status().identity;
@@ -192,10 +197,14 @@ fn refused(outcome: Outcome) -> StoppedError {
 ///
 /// If the folder is in use or unreadable, or if the node is a member according to its log and the call is not forced.
 pub fn reset_stopped(data: &Path, force: Force) -> Result<Identity, StoppedError> {
-    force.check(Admin::check_reset(&preview(data)?.status()))?;
+    force
+        .check(Admin::check_reset(&preview(data)?.status()))
+        .map_err(leave_error)?;
     let (mut wal, restored) = recover(data, open(data)?)?;
     let node = Node::new(Time(0), Options::default(), restored, OFFLINE_SEED)?;
-    force.check(Admin::check_reset(&node.status()))?;
+    force
+        .check(Admin::check_reset(&node.status()))
+        .map_err(leave_error)?;
     saved_recordings::remove_all(data).map_err(|error| StartError::data(data, error))?;
     wal.wipe(StorageId(random().map_err(StartError::from)?))?;
     let emptied = wal.identity();

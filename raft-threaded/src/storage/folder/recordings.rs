@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 
+use crate::error::ClientError;
+use crate::error::remote::RemoteError;
 use crate::storage::disk::new_file::NewFile;
-use crate::types::error::ClientError;
-use crate::types::remote_error::RemoteError;
 
 /// Reasons why a recording was not saved.
 #[derive(Debug, thiserror::Error)]

@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 use raft_core::wal::{self, RecoveryError, Salvaged, WalOptions};
 use raft_core::{EntryId, NodeId};
 
+use crate::error::{SalvageError, StartError};
 use crate::storage::disk::file::FileDisk;
 use crate::storage::folder::target::Target;
 use crate::storage::folder::{open_to_read, recovery};
 use crate::storage::identity::new_member;
-use crate::types::error::{SalvageError, StartError};
 
 /// Creates the data folder of a node from those of other nodes, which may be damaged and are not changed: see
 /// [`raft_core::wal::salvage`]. The nodes must not be running. The new node is a member of no cluster: start it and

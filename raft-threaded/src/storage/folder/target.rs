@@ -17,12 +17,13 @@ use std::{fs, io};
 
 use raft_core::ClusterId;
 use raft_core::collections::sort_by_key;
+use raft_core::wal::is_witness;
 use raft_core::wal::{Disk, RecoveryError};
 
+use crate::error::{IMPORTING, SALVAGING, StartError};
+use crate::os::private_files;
 use crate::storage::disk::file::FileDisk;
-use crate::storage::disk::private;
-use crate::storage::folder::{NOBODYS, check_names, identity_of, is_log, is_witness};
-use crate::types::error::{IMPORTING, SALVAGING, StartError};
+use crate::storage::folder::{NOBODYS, check_names, identity_of, is_log};
 
 /// The list in a temporary folder: the names of the store's files, in the order of their moves.
 const MOVES: &str = "moves";
@@ -136,7 +137,7 @@ impl<'a> Target<'a> {
         sort_by_key(&mut names, |name| {
             (is_witness(name), is_log(name), Reverse(name.clone()))
         });
-        let mut list = private::create(&self.begun.join(MOVES))?;
+        let mut list = private_files::create(&self.begun.join(MOVES))?;
         after_step();
         list.write_all(names.join("\n").as_bytes())?;
         list.sync_all()?;

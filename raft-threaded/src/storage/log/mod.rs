@@ -1,12 +1,9 @@
 //! Writing and reading the log: on a thread of its own ([`writer`]), or inline if the disk does not block.
 
-mod read_ahead;
 pub(crate) mod shared;
 pub(crate) mod writer;
 
 use std::sync::mpsc::Sender;
-
-use raft_core::wal::Disk;
 
 use crate::storage::log::writer::{LogJob, LogWork};
 
@@ -15,11 +12,8 @@ pub(crate) trait LogWriter: Send {
     /// Queues a job. Returns false if the log has failed or was closed.
     fn ask(&mut self, job: LogJob) -> bool;
 
-    /// Processes queued jobs, unless a separate thread does.
+    /// Processes queued jobs, and looks whether a full disk has space again, unless a separate thread does.
     fn work(&mut self);
-
-    /// Checks whether a full disk has space again and continues with queued jobs, unless a separate thread does.
-    fn try_again(&mut self);
 }
 
 /// A log with a thread of its own.
@@ -29,30 +23,25 @@ impl LogWriter for Sender<LogJob> {
     }
 
     fn work(&mut self) {}
-
-    fn try_again(&mut self) {}
 }
 
 /// A log that is written by the calling thread, for disks that do not block.
 ///
-/// It writes no idle markers while the log is in use: they would cost as much as a record, and only protect the last
+/// It works only while jobs wait or the disk is full, so it writes no idle markers in normal use: they would cost as much as a record, and only protect the last
 /// record.
-pub(crate) struct InlineLog<D: Disk> {
+pub(crate) struct InlineLog {
     /// `None` after the log has failed or was closed.
-    log: Option<LogWork<D>>,
+    log: Option<LogWork>,
 }
 
-impl<D: Disk> InlineLog<D> {
+impl InlineLog {
     /// Takes ownership of a log, whose outlet must have capacity for the results of one round of jobs.
-    pub(crate) const fn new(log: LogWork<D>) -> Self {
+    pub(crate) const fn new(log: LogWork) -> Self {
         Self { log: Some(log) }
     }
 }
 
-impl<D: Disk + Send> LogWriter for InlineLog<D>
-where
-    D::File: Send,
-{
+impl LogWriter for InlineLog {
     fn ask(&mut self, job: LogJob) -> bool {
         let Some(log) = &mut self.log else {
             return false;
@@ -67,13 +56,8 @@ where
     }
 
     fn work(&mut self) {
-        if self.log.as_ref().is_some_and(LogWork::is_asked) {
-            self.try_again();
-        }
-    }
-
-    fn try_again(&mut self) {
         if let Some(log) = &mut self.log
+            && !log.is_idle()
             && !log.work()
         {
             self.log = None;

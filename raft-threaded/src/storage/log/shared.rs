@@ -3,14 +3,21 @@
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::Duration;
 
-use raft_core::wal::{Disk, DiskError, SharedEvent, SharedReview, SharedWal};
+use raft_core::wal::{Disk, DiskError, SharedEvent, SharedReview, SharedWal, SnapshotStore};
 use tracing::{error, warn};
 
-use super::writer::{LogEvent, LogJob, QUIET, RETRY_PAUSE, SharedResults};
-use crate::base::clock;
-use crate::base::inbox::Outlet;
+use super::writer::{LogEvent, LogJob, SharedResults};
+use crate::os::clock;
+use crate::status::log_stats::{LogStats, SyncTimes};
+use crate::storage::disk::file::FileDisk;
+use crate::storage::folder::snapshot_folders::SnapshotFolder;
 use crate::storage::usage::log::LogGauge;
-use crate::types::log_stats::{LogStats, SyncTimes};
+use crate::threads::inbox::Outlet;
+
+/// The pause before a log that waits for space tries again.
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// Idle time after which the log writes an idle marker. Under load, the next write would overwrite it at once.
+const QUIET: Duration = Duration::from_millis(10);
 
 /// Runs until the log is closed, all senders are gone, or the disk fails.
 pub(crate) fn run<D: Disk>(
@@ -18,10 +25,12 @@ pub(crate) fn run<D: Disk>(
     jobs: &Receiver<LogJob>,
     events: Outlet<LogEvent>,
     mut gauge: LogGauge,
+    data: FileDisk,
 ) {
     let sync_times = SyncTimes::default();
     let mut log = SharedLog {
         wal,
+        data,
         events,
         sync_times,
     };
@@ -48,6 +57,8 @@ pub(crate) fn run<D: Disk>(
 
 struct SharedLog<D: Disk> {
     wal: SharedWal<D>,
+    /// The data folder, for verdicts.
+    data: FileDisk,
     events: Outlet<LogEvent>,
     sync_times: SyncTimes,
 }
@@ -60,12 +71,22 @@ impl<D: Disk> SharedLog<D> {
             Err(error) => return (true, error == RecvTimeoutError::Disconnected),
         };
         for job in [first].into_iter().chain(jobs.try_iter()) {
-            let LogJob::Shared(tasks) = job else {
-                return (false, true);
-            };
-            tasks
-                .into_iter()
-                .for_each(|(id, task)| self.wal.push(id, task));
+            match job {
+                LogJob::Shared(tasks) => {
+                    for (id, task) in tasks {
+                        self.wal.push(id, task);
+                    }
+                }
+                LogJob::Verdict(id, verdict) => {
+                    let folder = SnapshotFolder::new(&self.data, id.group).disk();
+                    let stored = SnapshotStore::beside(folder).store_verdict(id.store, verdict);
+                    if let Err(error) = stored {
+                        self.events.send(LogEvent::VerdictFailed(id, error));
+                    }
+                }
+                LogJob::Close => return (false, true),
+                LogJob::Engine(_) => unreachable!("a host has a shared log"),
+            }
         }
         (false, false)
     }

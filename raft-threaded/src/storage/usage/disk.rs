@@ -13,10 +13,10 @@ use tracing::warn;
 
 use super::warning::{Warning, largest};
 use super::{Changes, Retention, Snapshots, Usage};
-use crate::base::clock;
-use crate::base::mutex::lock;
+use crate::mutex::lock;
+use crate::os::clock;
+use crate::status::SpaceStatus;
 use crate::storage::disk::file::space_of;
-use crate::types::status::SpaceStatus;
 
 /// Follows the folders of a host, and warns before its disk is full.
 #[derive(Debug)]

@@ -9,8 +9,8 @@ use tracing::warn;
 
 use super::warning::{Warning, largest};
 use super::{Changes, Retention};
-use crate::base::clock;
-use crate::base::mutex::lock;
+use crate::mutex::lock;
+use crate::os::clock;
 
 /// The time between two looks at all stores of a log that is written to.
 const INTERVAL: Span = Span::from_millis(1_000);

@@ -16,7 +16,7 @@ use raft_core::collections::IdMap;
 use raft_core::groups::ReplicaId;
 use raft_core::wal::{Disk, SharedWal};
 
-use crate::base::mutex::lock;
+use crate::mutex::lock;
 
 /// The changes that the threads of a host post for the next measurement.
 #[derive(Debug)]

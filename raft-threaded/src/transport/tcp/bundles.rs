@@ -51,7 +51,10 @@ pub(super) fn suits_bundle(body: &Body) -> bool {
     }
     matches!(
         body,
-        Body::AppendReply(_) | Body::Heartbeat { .. } | Body::HeartbeatReply { .. }
+        Body::AppendReply(_)
+            | Body::Heartbeat { .. }
+            | Body::HeartbeatReply { .. }
+            | Body::DiskReport { .. }
     )
 }
 

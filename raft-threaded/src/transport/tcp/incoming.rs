@@ -5,6 +5,7 @@ use std::net::IpAddr;
 
 use bytes::{Bytes, BytesMut};
 use mio::net::TcpStream;
+use raft_core::codec::greeting::{self, is_of_later_version};
 use raft_core::remote::internal::{is_http, is_tls, refuse_http};
 use raft_core::{Body, Envelope, Member, NodeId, Time, codec};
 use tracing::warn;
@@ -18,7 +19,7 @@ use crate::net::security::Security;
 use crate::net::stream::{Stream, non_blocking};
 use crate::transport::TransportEvent;
 use crate::transport::handshake::{
-    Hello, HelloError, Introduction, OPAQUE, Opening, Situation, is_of_later_version, peer_of,
+    Hello, HelloError, Introduction, NOT_A_PEER, OPAQUE, Opening, Situation, check_hello, peer_of,
 };
 
 /// Maximum length of a frame before the dialer has sent its hello.
@@ -293,7 +294,7 @@ impl Incoming {
         let magic = self.buffer.get(FRAME_HEADER_BYTES..).unwrap_or_default();
         let expected = &b"raft-tcp"[..magic.len().min(8)];
         if u64::from(length) > HELLO_BYTES_MAX || !magic.starts_with(expected) {
-            return Err(HelloError::NotAPeer.into());
+            return Err(NOT_A_PEER.into());
         }
         Ok(())
     }
@@ -382,7 +383,7 @@ impl Incoming {
     ) -> Result<(), IncomingError> {
         match opening {
             Opening::Peer(hello) => {
-                hello.check(own.identity)?;
+                check_hello(&hello, own.identity)?;
                 let found = hello.from.member;
                 (self.stream)
                     .check_node(found.node)
@@ -397,7 +398,7 @@ impl Incoming {
             }
             Opening::WhoAreYou => {
                 // This is short enough for the buffer of any socket.
-                let _ = self.stream.write(&small_frame(&own.encode()));
+                let _ = self.stream.write(&small_frame(&greeting::encode(&own)));
                 Err(IncomingError::Told)
             }
         }
@@ -414,14 +415,14 @@ impl Incoming {
         let sentence = error.to_string();
         let answer = match error {
             // The dialer is not a peer and does not understand frames, so answer in its protocol.
-            IncomingError::Hello(HelloError::NotAPeer) if is_http(&self.buffer) => {
+            IncomingError::Hello(NOT_A_PEER) if is_http(&self.buffer) => {
                 Bytes::from(refuse_http(&sentence))
             }
-            IncomingError::Hello(HelloError::NotAPeer) => {
+            IncomingError::Hello(NOT_A_PEER) => {
                 Bytes::from(format!("-ERR {sentence}\r\n"))
             }
             IncomingError::Frame(_) if self.from.is_none() => {
-                Bytes::from(format!("-ERR {}\r\n", HelloError::NotAPeer))
+                Bytes::from(format!("-ERR {}\r\n", NOT_A_PEER))
             }
             // Send it without TLS: a dialer without TLS can read it, and others ignore it.
             IncomingError::Unsafe(_) | IncomingError::Secret(_) if self.stream.found_plain_data() => {
@@ -459,7 +460,7 @@ mod tests {
     use raft_core::Body;
 
     use super::*;
-    use crate::base::fixtures::assert_matches;
+    use crate::fixtures::assert_matches;
     use crate::transport::fixtures::{
         envelope, frame, hello, identity, introduction, listener, member,
     };
@@ -506,7 +507,7 @@ mod tests {
             b"*1\r\n$4\r\nPING\r\n",
         ] {
             let heard = hear(&[Bytes::copy_from_slice(said)]);
-            assert_matches!(heard, (0, IncomingError::Hello(HelloError::NotAPeer)));
+            assert_matches!(heard, (0, IncomingError::Hello(NOT_A_PEER)));
         }
         let heard = hear(&[Bytes::from_static(&[22, 3, 1, 2, 0, 1])]);
         assert_matches!(heard, (0, IncomingError::Hello(HelloError::Encrypted)));
@@ -530,7 +531,7 @@ mod tests {
         let heard = hear(&[small_frame(&opening()), fragment.clone(), message()]);
         assert_matches!(heard, (0, IncomingError::Fragment(_)));
         let heard = hear(&[fragment]);
-        assert_matches!(heard, (0, IncomingError::Hello(HelloError::NotAPeer)));
+        assert_matches!(heard, (0, IncomingError::Hello(NOT_A_PEER)));
     }
 
     /// Returns the body of a bundle with a message from each of these nodes.
@@ -575,7 +576,7 @@ mod tests {
         }
         assert_matches!(
             hear(&[small_frame(&bundle(&[1]))]),
-            (0, IncomingError::Hello(HelloError::NotAPeer))
+            (0, IncomingError::Hello(NOT_A_PEER))
         );
     }
 

@@ -1,4 +1,4 @@
-//! The TCP transport, which runs on the replica thread.
+//! The TCP transport, which runs on the driving thread.
 //!
 //! Each of the [`peers`] has an [`outgoing`] connection for sending, and an [`incoming`] one for receiving. Between hosts, a
 //! [`backlog`] shares the connection among the groups. Large messages are sent in [`fragments`], and small ones in [`bundles`].
@@ -42,13 +42,13 @@ use self::rejections::{Rejected, refusal};
 use self::who_is::AskOverTcp;
 use super::handshake::{HOSTS, HelloError, Introduction, OPAQUE, peer_of};
 use super::{Contact, Inquiry, LARGEST_WAITING, PeerTransport, RECEIVED_BYTES_MAX, TransportEvent};
-use crate::base::log_limit::LogLimit;
+use crate::address::{InvalidAddress, parse_member_address};
+use crate::log_limit::LogLimit;
 use crate::net::dns::{Found, Names};
 use crate::net::frame::{Encoder, small_frame};
-use crate::net::listener::{Listener, accept};
+use crate::net::listener::Listener;
 use crate::net::security::Security;
 use crate::net::socket_options::keep_alive;
-use crate::types::address::{InvalidAddress, parse_member_address};
 
 /// Maximum number of accepted connections. A cluster needs one for each peer.
 const INCOMING_MAX: usize = 256;
@@ -193,7 +193,7 @@ impl PeerTransport for Tcp {
         self.peers.set_identity(identity);
     }
 
-    fn set_report(&mut self, report: Vec<u8>) {
+    fn set_report(&mut self, report: Bytes) {
         self.report = Some(small_frame(&report));
     }
 
@@ -473,11 +473,11 @@ impl PeerTransport for Tcp {
         parse_member_address(text)
     }
 
-    fn inquiry(&self) -> Box<dyn Inquiry> {
-        Box::new(AskOverTcp {
+    fn inquiry(&self) -> Option<Box<dyn Inquiry>> {
+        Some(Box::new(AskOverTcp {
             names: Names::of_system(),
             security: self.security.clone(),
-        })
+        }))
     }
 }
 
@@ -485,7 +485,7 @@ impl Tcp {
     fn accept(&mut self, now: Time, registry: &Registry) {
         let failed = core::mem::take(&mut self.accept_again);
         loop {
-            match accept(&self.listener) {
+            match self.listener.accept() {
                 Ok(Some((mut stream, address))) => {
                     if self.incoming.len() >= INCOMING_MAX && !self.evict_stranger(now, registry) {
                         warn!(%address, "rejected a connection: {INCOMING_MAX} are already open");

@@ -19,7 +19,7 @@ use super::link_health::{Lossy, Unanswered};
 use super::send_queue::Queue;
 use super::unsent_limit::UnsentLimit;
 use super::who_is::not_a_peer;
-use crate::base::log_limit::LogLimit;
+use crate::log_limit::LogLimit;
 use crate::net::dns::{Found, LOOKUP_PATIENCE};
 use crate::net::frame::{Encoded, FrameError, small_frame, take_frame};
 use crate::net::security::Security;

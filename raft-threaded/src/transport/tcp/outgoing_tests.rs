@@ -5,7 +5,7 @@ use std::net::TcpListener;
 use mio::Poll;
 
 use super::*;
-use crate::base::fixtures::{self, assert_matches};
+use crate::fixtures::{self, assert_matches};
 use crate::net::resolver::LookupError;
 
 const SECOND: u64 = 1_000_000_000;

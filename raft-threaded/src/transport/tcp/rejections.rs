@@ -2,12 +2,13 @@
 
 use std::net::IpAddr;
 
+use raft_core::codec::greeting::GreetingError;
 use raft_core::collections::VecMap;
 use raft_core::{Refusal, Span, Time};
 
 use super::fragments::FragmentError;
 use super::incoming::IncomingError;
-use crate::base::advice::Advised;
+use crate::error::advice::Advised;
 use crate::transport::handshake::HelloError;
 
 /// Returns how to count a connection that ended with this error, and advice for operators of both ends; `None` if that can
@@ -45,13 +46,12 @@ pub(super) fn refusal(error: &IncomingError) -> Option<(Refusal, String)> {
             );
             return Some((Refusal::Foreign, advice));
         }
-        IncomingError::Hello(HelloError::Outdated { .. }) => {
+        IncomingError::Hello(HelloError::Greeting(GreetingError::Outdated { .. })) => {
             let advice = "the page on compatibility has the steps".to_string();
             return Some((Refusal::Outdated, advice));
         }
-        IncomingError::Hello(HelloError::NotAPeer) | IncomingError::Frame(_) => {
-            "use the client address for clients"
-        }
+        IncomingError::Hello(HelloError::Greeting(GreetingError::NotAPeer))
+        | IncomingError::Frame(_) => "use the client address for clients",
         // No options allow so long a message, so its length is damaged.
         IncomingError::TooLong(_)
         | IncomingError::Fragment(FragmentError::TooLong { .. })
@@ -82,8 +82,12 @@ pub(super) fn refusal(error: &IncomingError) -> Option<(Refusal, String)> {
         IncomingError::Certificate(_) => {
             "give each node its own certificate, valid for raft-node-ID"
         }
-        IncomingError::Hello(HelloError::Version { .. }) => "run the same version on all nodes",
-        IncomingError::Hello(HelloError::Malformed(_) | HelloError::NoCluster)
+        IncomingError::Hello(HelloError::Greeting(GreetingError::Version { .. })) => {
+            "run the same version on all nodes"
+        }
+        IncomingError::Hello(
+            HelloError::Greeting(GreetingError::Malformed(_)) | HelloError::NoCluster,
+        )
         | IncomingError::Decode(_)
         | IncomingError::Fragment(_)
         | IncomingError::Impostor { .. } => {

@@ -9,7 +9,7 @@ use raft_core::{DiskHealth, Index, Options, Round, Session, Term};
 
 use super::tests::{HOME, Subject};
 use super::*;
-use crate::base::fixtures::entry_id;
+use crate::fixtures::entry_id;
 use crate::transport::fixtures::{envelope, frame, identity};
 
 const INTERVAL_MILLIS: u64 = 50;

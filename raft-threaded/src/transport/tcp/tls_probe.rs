@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::who_is::{AskError, ask};
 use crate::net::certificate_expiry::EXPIRED;
 use crate::net::security::Security;
-use crate::types::status::CertificateStatus;
+use crate::status::CertificateStatus;
 
 /// Time limit for connecting to a node, and for its answer.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);

@@ -7,15 +7,17 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use raft_core::Time;
+use raft_core::codec::greeting::{self, GreetingError};
+use raft_core::engine::{self, REPORT_BYTES_MAX};
 
-use crate::base::channel::unbounded;
-use crate::base::clock;
 use crate::net::dns::{Names, TimeLimit};
 use crate::net::frame::{FrameError, small_frame, take_frame};
 use crate::net::security::Security;
 use crate::net::stream::Stream;
-use crate::transport::handshake::{HelloError, Introduction, Opening};
-use crate::transport::{Inquiry, REPORT_BYTES_MAX};
+use crate::os::clock;
+use crate::threads::channel::unbounded;
+use crate::transport::handshake::{Introduction, Opening};
+use crate::transport::{Inquiry, Reported};
 
 /// Maximum length of an answer, which may also be the text of an error.
 const ANSWER_BYTES_MAX: u64 = 4 << 10;
@@ -40,6 +42,16 @@ impl From<io::Error> for AskError {
             Self::Untrusted(error.to_string())
         } else {
             Self::Io(error)
+        }
+    }
+}
+
+impl From<AskError> for engine::AskError {
+    fn from(error: AskError) -> Self {
+        match error {
+            AskError::Io(error) => Self::Silent(error.to_string()),
+            AskError::Strange(text) => Self::NotAPeer(text),
+            AskError::Untrusted(text) => Self::Untrusted(text),
         }
     }
 }
@@ -77,13 +89,12 @@ impl Inquiry for AskOverTcp {
         self.ask_with(address, timeout.into(), ask)
     }
 
-    fn report_of(&self, address: &str, timeout: Duration) -> Result<Option<Vec<u8>>, AskError> {
+    fn report_of(&self, address: &str, timeout: Duration) -> Result<Reported, AskError> {
         // A round waits for all nodes, so a slow lookup would outdate the answers of the others.
         let limit = TimeLimit::strict(timeout);
         self.ask_with(address, limit, |stream, security, timeout| {
             let mut answer = Answer::request(stream, security, timeout)?;
-            answer.introduction()?;
-            Ok(answer.frame(REPORT_BYTES_MAX)?.map(Vec::from))
+            Ok((answer.introduction()?, answer.frame(REPORT_BYTES_MAX)?))
         })
     }
 }
@@ -167,7 +178,7 @@ impl Answer {
         let answer = self.frame(ANSWER_BYTES_MAX)?;
         let closed = "the service at this address closed the connection without an answer";
         let answer = answer.ok_or_else(|| io::Error::new(ErrorKind::UnexpectedEof, closed))?;
-        match Introduction::decode(&answer) {
+        match greeting::decode::<Introduction>(&answer) {
             Ok(introduction) => {
                 let node = introduction.identity.member.node;
                 let checked = self.stream.check_node(node);
@@ -175,7 +186,7 @@ impl Answer {
                 Ok(introduction)
             }
             // The answer is a peer's reason for rejecting the request.
-            Err(HelloError::NotAPeer) => {
+            Err(GreetingError::NotAPeer) => {
                 let sentence = String::from_utf8_lossy(&answer).into_owned();
                 Err(AskError::Strange(sentence))
             }
@@ -216,7 +227,7 @@ mod tests {
     use std::thread::{self, JoinHandle};
 
     use super::*;
-    use crate::base::mutex::lock;
+    use crate::mutex::lock;
     use crate::net::resolver::LookupError;
     use crate::transport::fixtures::{identity, introduction, listener, member};
 
@@ -288,7 +299,7 @@ mod tests {
     fn a_node_is_found_at_any_address_of_its_name() {
         let introduction = introduction(identity(3));
         let (other, first) = answering(b"HTTP/1.1 400 Bad Request\r\n\r\n".to_vec());
-        let (node, second) = answering(small_frame(&introduction.encode()).to_vec());
+        let (node, second) = answering(small_frame(&greeting::encode(&introduction)).to_vec());
         let inquiry = AskOverTcp {
             names: Names::new(move |_| Ok(vec![other, node])),
             security: Security::default(),

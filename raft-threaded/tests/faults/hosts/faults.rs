@@ -8,9 +8,9 @@ use rustix::process::Signal;
 
 use super::process::{Process, poll};
 use super::work::Cluster;
+use crate::disks::{Failing, Refusing};
+use crate::proxies::{Link, Links};
 use crate::support::eventually;
-use crate::torture::disks::{Failing, Refusing};
-use crate::torture::links::{Link, Links};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Fault {

@@ -29,8 +29,8 @@ use self::history::{History, Kind};
 use self::process::{LastWords, Process, poll};
 use self::program::{Order, Settings, Status};
 use self::work::Cluster;
+use crate::proxies::Links;
 use crate::support::{eventually, free_port, skip_for_lack_of};
-use crate::torture::links::Links;
 
 /// The size of a run.
 struct Scale {

@@ -3,7 +3,7 @@
 
 #[path = "../cases.rs"]
 mod cases;
-#[path = "../../../src/base/inbox.rs"]
+#[path = "../../../src/threads/inbox.rs"]
 #[expect(dead_code, reason = "the server uses all of it")]
 mod inbox;
 mod sync;

@@ -1,10 +1,9 @@
-//! Replacements for the synchronization types of `src/base/inbox.rs`, which run under the scheduler of `shuttle`.
+//! Replacements for the synchronization types of `src/threads/inbox.rs`, which run under the scheduler of `shuttle`.
 
 use std::collections::VecDeque;
 use std::io;
-use std::time::Duration;
 
-pub(crate) use crossbeam_channel::{SendTimeoutError, TrySendError};
+pub(crate) use crossbeam_channel::TrySendError;
 pub(crate) use mio::Token;
 pub(crate) use shuttle::sync::atomic::{AtomicU8, AtomicUsize, Ordering};
 pub(crate) use shuttle::sync::{Arc, Condvar, Mutex};
@@ -126,15 +125,6 @@ impl<T> Sender<T> {
                 drop(self.0.changed.wait(state).unwrap());
             }
         }
-    }
-
-    /// A full channel counts as a timeout.
-    pub(crate) fn send_timeout(&self, thing: T, _: Duration) -> Result<(), SendTimeoutError<T>> {
-        shuttle::thread::yield_now();
-        self.try_send(thing).map_err(|error| match error {
-            TrySendError::Full(thing) => SendTimeoutError::Timeout(thing),
-            TrySendError::Disconnected(thing) => SendTimeoutError::Disconnected(thing),
-        })
     }
 }
 

@@ -9,9 +9,7 @@ use raft_core::{GroupId, NodeId};
 use raft_threaded::{Force, Host};
 
 use super::{Hosts, Sum};
-use crate::support::copy;
-#[cfg(feature = "raft-kv")]
-use crate::support::log;
+use crate::support::{copy, log};
 
 fn names(folder: &Path) -> Vec<String> {
     let entries = fs::read_dir(folder).unwrap();
@@ -80,19 +78,13 @@ fn a_start_without_the_newest_segment_is_refused_until_it_is_back() {
     let segment = last_file(&hosts.data(), ".wal");
     let away = hosts.folder.path().join("away");
     fs::rename(&segment, &away).unwrap();
-    let said = [
-        hosts.start_error(),
-        #[cfg(feature = "raft-kv")]
-        crate::support::refused(&["wal", "verify", hosts.data().to_str().unwrap()]),
-    ];
+    let said = hosts.start_error();
     let name = segment.file_name().unwrap().to_str().unwrap();
-    for said in said {
-        assert!(
-            said.contains(name) && said.contains("put it back"),
-            "{said}"
-        );
-        assert!(!said.contains("salvage"), "{said}");
-    }
+    assert!(
+        said.contains(name) && said.contains("put it back"),
+        "{said}"
+    );
+    assert!(!said.contains("salvage"), "{said}");
     fs::rename(&away, &segment).unwrap();
     hosts.start(1);
     assert_eq!(hosts.sum(1, 2), 7);
@@ -114,10 +106,8 @@ fn a_host_that_has_lost_all_segments_is_not_advised_to_begin_again() {
 
 #[test]
 fn unknown_snapshots_are_kept_and_their_group_can_be_restored_from_them() {
-    #[cfg(feature = "raft-kv")]
     log();
     let hosts = host_with_unknown_snapshots();
-    #[cfg(feature = "raft-kv")]
     assert!(log().contains("replicas that the log does not know"));
     let snapshot = last_file(&hosts.snapshots().join("2"), ".snap");
     let backup = hosts.folder.path().join("backup");

@@ -226,7 +226,6 @@ fn three_voters_that_have_filled_their_shares_of_the_logs_write_again_after_a_re
     a_full_group_writes_again_after_a_restart(3);
 }
 
-#[cfg(feature = "raft-kv")]
 #[test]
 fn a_host_names_a_group_that_cannot_compact_well_before_its_writes_are_refused() {
     const GROUP: u64 = 70_707;

@@ -5,7 +5,6 @@ mod evidence;
 mod leases;
 mod limits;
 mod read_errors;
-#[cfg(feature = "raft-kv")]
 mod space;
 mod troubles;
 mod twins;
@@ -18,10 +17,11 @@ use std::time::Duration;
 
 use raft_core::groups::GroupsError;
 use raft_core::replica::{Applied, Described, Filter, Outbox, Simple, SimpleMachine};
+use raft_core::wal::InspectedFile;
 use raft_core::{ClusterId, GroupId, NodeId, RoleKind, Span};
 use raft_threaded::{
     Client, ClientError, Force, GroupStatus, HealthIssue, Host, HostError, HostOptions,
-    InitialMember, Joiner, MemberRole, Server, ServerOptions, init, init_host,
+    InitialMember, Joiner, MemberRole, Server, ServerOptions, init, init_host, inspect_host,
 };
 use tempfile::TempDir;
 
@@ -496,7 +496,7 @@ fn events_and_leadership_are_those_of_one_group() {
     while events.wait().is_some() {}
 }
 
-#[cfg(feature = "raft-kv")]
+#[cfg(feature = "tls")]
 #[test]
 fn hosts_work_over_tls() {
     let mut hosts = Hosts::new(3);
@@ -556,7 +556,6 @@ fn mistakes_get_errors_with_their_causes() {
     assert!(error.to_string().contains("`Host::attach`"), "{error}");
 }
 
-#[cfg(feature = "raft-kv")]
 #[test]
 fn a_damaged_snapshot_is_found_by_verify_and_halts_only_its_replica() {
     let mut hosts = Hosts::new(1);
@@ -569,8 +568,19 @@ fn a_damaged_snapshot_is_found_by_verify_and_halts_only_its_replica() {
     hosts.host(1).restore(GroupId(1), &backup).unwrap();
     hosts.stop(1);
     let data = hosts.options[&1].data.clone();
-    let verify = ["wal", "verify", data.to_str().unwrap()];
-    assert!(crate::support::done(&verify).contains("group 1: snapshot"));
+    let damaged_groups = || {
+        let mut groups = Vec::new();
+        let inspection = inspect_host(&data, |inspected| {
+            if let InspectedFile::Snapshot(snapshot) = inspected.file
+                && snapshot.damage.is_some()
+            {
+                groups.extend(inspected.groups.into_iter().flatten());
+            }
+        });
+        inspection.unwrap();
+        groups
+    };
+    assert_eq!(damaged_groups(), []);
 
     let mut files = std::fs::read_dir(data.join("snapshots/1")).unwrap();
     let snapshot = files.next().unwrap().unwrap().path();
@@ -578,7 +588,7 @@ fn a_damaged_snapshot_is_found_by_verify_and_halts_only_its_replica() {
     let mut bytes = std::fs::read(&snapshot).unwrap();
     bytes[20] ^= 1;
     std::fs::write(snapshot, bytes).unwrap();
-    assert!(crate::support::refused(&verify).contains("may need: 1"));
+    assert_eq!(damaged_groups(), [GroupId(1)]);
     hosts.start(1);
     eventually("a halt", || {
         hosts

@@ -1,4 +1,4 @@
-//! A host that cannot read an old segment.
+//! A host that cannot read an old segment, or has lost a snapshot.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -44,4 +44,30 @@ fn a_segment_that_cannot_be_opened_stops_the_host_with_its_name() {
     let said = host.shutdown().unwrap_err().to_string();
     let name = old.file_name().unwrap().to_str().unwrap();
     assert!(said.contains(name), "{said}");
+}
+
+/// Regression: only the next start noticed, and could not run the replica.
+#[test]
+fn a_deleted_snapshot_is_replaced() {
+    let mut hosts = Hosts::new(1).with_groups(1);
+    hosts.add(1, 0, 2);
+    let backup = hosts.folder.path().join("backup");
+    hosts.client(1, 0).backup(&backup).unwrap();
+    // The log of a restored group begins after its snapshot.
+    hosts.host(1).restore(GroupId(1), &backup).unwrap();
+    assert_eq!(hosts.sum(1, 1), 2);
+    let folder = hosts.options[&1].data.join("snapshots/1");
+    let snapshot = || {
+        let mut files = fs::read_dir(&folder)
+            .unwrap()
+            .flatten()
+            .map(|entry| entry.path());
+        files.find(|file| file.extension().is_some_and(|ending| ending == "snap"))
+    };
+    fs::remove_file(snapshot().unwrap()).unwrap();
+    eventually("a new snapshot", snapshot);
+    assert_eq!(hosts.add(1, 1, 1), 3);
+    hosts.stop(1);
+    hosts.start(1);
+    assert_eq!(hosts.sum(1, 1), 3);
 }

@@ -43,7 +43,7 @@ fn a_replica_shows_why_its_snapshots_fail_until_one_succeeds() {
     assert!(cause.unwrap().contains("no image today"));
     let status = hosts.host(1).status().unwrap();
     assert_eq!((status.failing_snapshots, status.unavailable), (1, 0));
-    #[cfg(feature = "raft-kv")]
+    #[cfg(feature = "metrics")]
     {
         let address = hosts.host(1).serve_metrics(([127, 0, 0, 1], 0).into());
         let port = address.unwrap().port();

@@ -138,7 +138,9 @@ fn a_long_shortage_halts_no_replica_of_a_host() {
     with_few_files(|| {
         let hosts = Hosts::start_with(1, false, |options| {
             options.log.segment_bytes = 64 << 10;
-            options.log.log_bytes_max = 4 << 20;
+            // The log gets by with its own descriptors until it is full. Filling a larger one with
+            // these small commands takes a busy machine longer than the test waits.
+            options.log.log_bytes_max = 512 << 10;
             options.node.snapshot_log_bytes = 4 << 10;
             options.node.request_timeout = Span::from_millis(2_000);
         });

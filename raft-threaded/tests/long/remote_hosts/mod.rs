@@ -1,6 +1,6 @@
 //! Clients and administrators of hosts in other processes. `server/host_remote` has the short tests.
 
-#![cfg(feature = "raft-kv")]
+#![cfg(feature = "tls")]
 
 mod all_groups;
 mod descriptors;

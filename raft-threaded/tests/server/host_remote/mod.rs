@@ -1,6 +1,6 @@
 //! Clients of hosts in other processes: `Host::serve_clients`, `RemoteOptions::group` and `RemoteHosts`.
 
-#![cfg(feature = "raft-kv")]
+#![cfg(feature = "tls")]
 
 mod all_groups;
 mod cluster_client;

@@ -95,7 +95,7 @@ impl Core {
         let Self::Tikv(skip_bcast_commit, proposing) = self else {
             let setup = Setup {
                 groups: GROUPS,
-                options: Arc::new(Options::default()),
+                options: ReplicaOptions::default(),
                 version: 0,
             };
             let mut hosts = Hosts::idle(&setup, leader);

@@ -9,9 +9,9 @@ use alloc::vec::Vec;
 
 use crate::membership::change::MemberChange;
 use crate::node::Status;
+use crate::primitives::{Member, NodeId, Span};
 use crate::replica::admin::Admin;
 use crate::replica::admin::replace::removals;
-use crate::types::{Member, NodeId, Span};
 
 use super::Round;
 use super::format::Report;

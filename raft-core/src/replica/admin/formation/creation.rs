@@ -11,7 +11,7 @@
 
 use alloc::vec::Vec;
 
-use crate::types::{ClusterId, Member, NodeId};
+use crate::primitives::{ClusterId, Member, NodeId};
 
 use super::Round;
 use super::format::{Report, Seats, cluster_of};

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::codec::{decode_value, encode_value, value_bytes};
 use crate::membership::versions::Versions;
-use crate::types::{ClusterId, Index, Member, NodeId, StorageId};
+use crate::primitives::{ClusterId, Index, Member, NodeId, StorageId};
 
 const FIRST_VERSION: u8 = 1;
 const RECORD_OF_MEMBER: u8 = 2;

@@ -5,7 +5,7 @@
 
 use crate::membership::guards::Guards;
 use crate::node::Status;
-use crate::types::{ClusterId, NodeId, Term};
+use crate::primitives::{ClusterId, NodeId, Term};
 
 use super::format::{self, Record, Report, Seats};
 use super::wait::FormationWait;

@@ -26,8 +26,8 @@ use crate::membership::peer_list::{PeerList, PeerListError};
 use crate::membership::versions::Versions;
 use crate::node::Status;
 use crate::options::Options;
+use crate::primitives::{ClusterId, Member, NodeId, Span, Time};
 use crate::replica::{Replica, StateMachine};
-use crate::types::{ClusterId, Member, NodeId, Span, Time};
 use crate::wal::DiskError;
 
 use self::changes::is_silent;
@@ -139,7 +139,7 @@ pub enum FormationStep {
     Store(Vec<u8>),
     /// Pass this input to the replica.
     Input(Input),
-    /// [Introduce](crate::replica::Replica::introduce) the newcomers to the replica, then request
+    /// [Introduce](crate::replica::ReplicaInput::Introduced) the newcomers to the replica, then request
     /// the change. Its outcome needs no report.
     #[non_exhaustive]
     Change {

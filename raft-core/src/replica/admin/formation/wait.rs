@@ -3,7 +3,7 @@
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-use crate::types::{ClusterId, NodeId};
+use crate::primitives::{ClusterId, NodeId};
 use crate::wal::DiskError;
 
 /// The reason why a node has no cluster yet. Its text is meant for operators.

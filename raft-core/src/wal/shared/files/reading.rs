@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::types::GroupId;
+use crate::primitives::GroupId;
 use crate::wal::disk::{Disk, DiskError};
 use crate::wal::segments::chain::Segment;
 use crate::wal::segments::record::{Record, read_record};

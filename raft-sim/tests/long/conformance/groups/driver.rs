@@ -3,15 +3,16 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use raft_core::groups::{Groups, GroupsInput, GroupsOutput, ReplicaId};
-use raft_core::replica::{Output, Replica};
+use raft_core::replica::{Output, Replica, ReplicaOptions};
 use raft_core::wal::SnapshotStore;
 use raft_core::{
-    Action, Bytes, ClusterId, Options, RequestId, Restored, RoleKind, StorageId, Time,
+    Action, Bytes, ClusterId, Input, Options, RequestId, Restored, RoleKind, StorageId, Time,
 };
 use raft_sim::MemoryDisk;
+use raft_sim::conformance::DiskFaults;
+use raft_sim::conformance::engine::Commands;
 use raft_sim::conformance::groups::{Out, Runtime, Setup};
 
-use super::super::on_wal::Commands;
 use super::Bug;
 use super::database::Database;
 
@@ -24,6 +25,7 @@ pub(super) struct Driver {
     options: Options,
     seed: u128,
     database: Database,
+    faults: DiskFaults,
     folders: BTreeMap<StorageId, MemoryDisk>,
     has_lost_power: bool,
     groups: Option<Groups<Commands>>,
@@ -62,11 +64,12 @@ impl Driver {
         let folder = self.folders.entry(name).or_default().clone();
         self.snapshots
             .insert(store, SnapshotStore::open(folder).expect("the disk works"));
-        let replica = Replica::new(at, self.options, restored, Commands::default(), self.seed);
-        let mut replica = replica.map_err(|error| error.to_string())?;
-        if matches!(self.bug, Bug::DefersCalls | Bug::IgnoresTasks) {
-            replica.defer_calls();
-        }
+        let options = ReplicaOptions {
+            defers_calls: matches!(self.bug, Bug::DefersCalls | Bug::IgnoresTasks),
+            ..self.options.into()
+        };
+        let replica = Replica::new(at, options, restored, Commands::default(), self.seed);
+        let replica = replica.map_err(|error| error.to_string())?;
         let inserted = self.groups_mut().insert(at, replica);
         inserted.map(drop).map_err(|error| error.to_string())
     }
@@ -137,6 +140,12 @@ impl Driver {
     }
 
     fn sync(&mut self, at: Time) {
+        if self.faults.sync_log().is_err() && self.bug != Bug::ReportsFailedSync {
+            for id in self.groups().ids().collect::<Vec<_>>() {
+                self.handle(at, GroupsInput::Replica(id, Input::StorageFailed));
+            }
+            return;
+        }
         self.database.sync();
         for input in std::mem::take(&mut self.written) {
             self.handle(at, input);
@@ -168,6 +177,7 @@ impl Runtime for Driver {
         self.groups = Some(groups.map_err(|error| error.to_string())?);
         self.options = setup.replica_options;
         self.seed = setup.seed;
+        self.faults = setup.disk_faults.clone();
         if self.bug != Bug::SetsHostsOnce || !self.has_lost_power {
             self.groups_mut().set_hosts(&setup.hosts);
         }

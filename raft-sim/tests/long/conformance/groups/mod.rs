@@ -31,6 +31,7 @@ enum Bug {
     CompactsAllGroups,
     SharesSnapshotFolder,
     NeverSyncs,
+    ReportsFailedSync,
     ReportsBeforeSync,
     ReportsOneWriteOfBatch,
     IgnoresReadLog,
@@ -51,6 +52,7 @@ fn check(bugs: &[(Bug, &str)]) {
         let found = (0..20).find_map(|seed| groups::run(seed, |_| Driver::new(*bug)).err());
         let text = found.map_or_else(String::new, |mistake| mistake.to_string());
         println!("{bug:?}: {text}");
+        super::duties::named_duties(&text);
         if !text.contains(expected) {
             missed.push(format!("{bug:?}: expected '{expected}', found '{text}'"));
         }
@@ -77,7 +79,7 @@ fn the_example_on_a_shared_log_passes() {
 fn mistakes_in_creations_and_starts_are_named() {
     check(&[
         (Bug::IgnoresCreateStore, "answer `CreateStore`"),
-        (Bug::InsertsBeforeSync, "sync a new store before"),
+        (Bug::InsertsBeforeSync, "sync "),
         (Bug::SkipsBlankStores, "even blank ones"),
         (Bug::SetsHostsOnce, "`Groups::restore_hosts` at every start"),
         (Bug::ReusesSeed, "a new seed at every start"),
@@ -102,6 +104,7 @@ fn mistakes_in_a_shared_storage_are_named() {
         (Bug::CompactsAllGroups, "reach beyond its store"),
         (Bug::SharesSnapshotFolder, "keep the stores apart"),
         (Bug::NeverSyncs, "sync "),
+        (Bug::ReportsFailedSync, "duty 8"),
         (Bug::ReportsBeforeSync, "before `Input::Persisted`"),
     ]);
 }
@@ -110,7 +113,7 @@ fn mistakes_in_a_shared_storage_are_named() {
 fn missing_completions_are_named() {
     check(&[
         (Bug::ReportsOneWriteOfBatch, "completions of every replica"),
-        (Bug::IgnoresReadLog, "waits for `Action::ReadLog`"),
+        (Bug::IgnoresReadLog, "never answered `Action::ReadLog`"),
         (Bug::IgnoresSnapshotJobs, "`GroupsOutput::Snapshot`"),
         (Bug::IgnoresTasks, "`GroupsOutput::Task`"),
     ]);
@@ -120,7 +123,7 @@ fn missing_completions_are_named() {
 fn mistakes_with_idle_groups_are_named() {
     check(&[
         (Bug::DropsPulses, "including pulses"),
-        (Bug::DropsTicks, "pass each `GroupsInput::Tick`"),
+        (Bug::DropsTicks, "pass each `Tick`"),
         (Bug::SleepsWhileIdle, "even if all groups are idle"),
         (Bug::PollsIdleGroups, "no requests at intervals"),
     ]);

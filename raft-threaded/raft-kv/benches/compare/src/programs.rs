@@ -10,7 +10,7 @@ use crate::Failure;
 use crate::stage::Stage;
 
 /// Workspace of raft-kv.
-const WORKSPACE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../..");
+const WORKSPACE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../..");
 /// Time limit of a full build on a slow machine.
 const BUILD_PATIENCE: Duration = Duration::from_secs(3_600);
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -87,7 +87,7 @@ fn built(stage: &Stage, build: Build, to: &Path) -> Result<PathBuf, Failure> {
     let mut command = Command::new(cargo);
     command
         .current_dir(WORKSPACE)
-        .args(["build", "--profile=dist", "--locked", "-p", "raft-threaded"])
+        .args(["build", "--profile=dist", "--locked", "-p", "raft-kv"])
         .args([
             "--bin",
             "raft-kv",

@@ -35,15 +35,8 @@ mod failure;
 mod glibc;
 mod node;
 mod pages;
-#[expect(dead_code, reason = "the library creates the folders")]
-#[path = "../../storage/disk/private.rs"]
-mod private;
 mod request;
 mod stream;
-#[path = "../../base/text.rs"]
-mod text;
-#[path = "../../base/tolerance.rs"]
-mod tolerance;
 
 use std::process::ExitCode;
 
@@ -236,7 +229,7 @@ fn of_waiting_node(to: clap::Arg) -> clap::Arg {
 fn main() -> ExitCode {
     #[cfg(feature = "scripts")]
     if std::env::args_os().nth(1) == Some("script-worker".into()) {
-        return raft_threaded::kv::run_script_worker();
+        return raft_kv::run_script_worker();
     }
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     if std::env::args_os().nth(1) == Some("serve".into()) {
@@ -244,7 +237,7 @@ fn main() -> ExitCode {
     }
     // Freed memory counts against the memory limit, so return it after one second instead of four.
     mimalloc::option_set(mimalloc::sys::mi_option_arena_purge_mult, 1);
-    raft_threaded::kv::name_commands();
+    raft_kv::name_commands();
     // With a handler, a write beyond `ulimit -f` returns an error instead of ending the process.
     let _ = signal_hook::flag::register(signal_hook::consts::SIGXFSZ, std::sync::Arc::default());
     let verb = match Arguments::try_parse() {

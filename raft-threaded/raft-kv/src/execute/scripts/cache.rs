@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use crate::kv::lua::{NOT_COMPILED, sha1};
-use crate::kv::parse::{Code, Item, Program, Script, scripts};
-use crate::kv::resp::Reply;
+use crate::lua::{NOT_COMPILED, sha1};
+use crate::parse::{Code, Item, Routine, Script, scripts};
+use crate::resp::Reply;
 
 /// The maximum number of scripts that only `EVAL` has sent.
 const EVALUATED_MAX: usize = 1_000;
@@ -89,17 +89,17 @@ impl ScriptCache {
         }
     }
 
-    /// Forgets the scripts of a program that could not be compiled. It ends with false at one that is forgotten already,
+    /// Forgets the scripts of a routine that could not be compiled. It ends with false at one that is forgotten already,
     /// because a transaction can name a long text very often, and each digest takes time.
-    pub(crate) fn note_reply(&mut self, program: &Program, reply: &Reply) -> bool {
-        match (program, reply) {
-            (Program::Script(script), Reply::Error(error)) if error.starts_with(NOT_COMPILED) => {
+    pub(crate) fn note_reply(&mut self, routine: &Routine, reply: &Reply) -> bool {
+        match (routine, reply) {
+            (Routine::Script(script), Reply::Error(error)) if error.starts_with(NOT_COMPILED) => {
                 let text = script.text();
                 text.is_none_or(|text| self.remove(&sha1(text)).is_some())
             }
-            (Program::Batch(batch), Reply::Array(replies)) => {
+            (Routine::Batch(batch), Reply::Array(replies)) => {
                 batch.items.iter().zip(replies).all(|pair| match pair {
-                    (Item::Program(program), reply) => self.note_reply(program, reply),
+                    (Item::Routine(routine), reply) => self.note_reply(routine, reply),
                     _ => true,
                 })
             }

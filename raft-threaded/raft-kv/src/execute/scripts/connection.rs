@@ -11,11 +11,11 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use raft_core::Time;
+use raft_threaded::os::clock;
 
 use super::protocol::{Message, VERSION};
 use super::worker;
-use crate::base::clock;
-use crate::kv::execute::Scripts;
+use crate::execute::Scripts;
 
 /// The interval at which a wait for the worker looks at its deadline.
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);

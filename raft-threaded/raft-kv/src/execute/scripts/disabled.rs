@@ -11,9 +11,9 @@ use std::sync::atomic::AtomicBool;
 use raft_core::Time;
 
 use super::{Call, Scripts, TimeLimits};
-use crate::kv::compute::overlay::{Overlay, Stop};
-use crate::kv::parse::{Program, Script};
-use crate::kv::resp::Reply;
+use crate::compute::overlay::{Overlay, Stop};
+use crate::parse::{Routine, Script};
+use crate::resp::Reply;
 
 #[derive(Debug)]
 pub(super) struct Supervisor;
@@ -55,5 +55,5 @@ impl ScriptCache {
         None
     }
 
-    pub(crate) const fn note_reply(&mut self, _: &Program, _: &Reply) {}
+    pub(crate) const fn note_reply(&mut self, _: &Routine, _: &Reply) {}
 }

@@ -18,6 +18,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use raft_core::{Span, Time};
+use raft_threaded::front::LogLimit;
+use raft_threaded::os::clock;
 use tracing::{debug, info, warn};
 
 pub(crate) use self::cache::ScriptCache;
@@ -25,13 +27,11 @@ use self::connection::{Worker, WorkerThreads};
 use self::protocol::{Message, Words};
 use self::series::{Builder, can_write};
 pub use self::worker::run_script_worker;
-use super::program::{execute_command, parse};
+use super::routine::{execute_command, parse};
 use super::{Call, Scripts, TimeLimits};
-use crate::base::clock;
-use crate::base::log_limit::LogLimit;
-use crate::kv::compute::overlay::{Overlay, Stop};
-use crate::kv::parse::Script;
-use crate::kv::resp::Reply;
+use crate::compute::overlay::{Overlay, Stop};
+use crate::parse::Script;
+use crate::resp::Reply;
 
 /// The least limit for the scripts of a series.
 const SERIES_MIN: usize = 2;
@@ -123,8 +123,8 @@ impl Supervisor {
         state: &Overlay<'_>,
     ) {
         let can_begin = !self.is_ahead() && self.alone == 0 && self.worker.is_some();
-        // A long program is alone in its job, and has no time to run again after a failed series.
-        if !can_begin || calls.len() < 2 || !calls[0].program.has_script() {
+        // A long routine is alone in its job, and has no time to run again after a failed series.
+        if !can_begin || calls.len() < 2 || !calls[0].routine.has_script() {
             return;
         }
         let mut builder = Builder::new(state);

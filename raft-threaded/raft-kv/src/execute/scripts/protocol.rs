@@ -8,9 +8,9 @@ use bytes::Bytes;
 use raft_core::Span;
 use raft_core::replica::Command;
 
-use crate::kv::resp::{Reply, binary};
-use crate::kv::store::excerpt::{Excerpt, KeyState, Pair};
-use crate::kv::store::{KvCommand, REPLY_BYTES_MAX};
+use crate::resp::{Reply, binary};
+use crate::store::excerpt::{Excerpt, KeyState, Pair};
+use crate::store::{KvCommand, REPLY_BYTES_MAX};
 
 /// The version of these messages, and of the commands that a worker predicts. Both sides need the same.
 pub(super) const VERSION: u64 = 3;

@@ -66,8 +66,8 @@ pub(super) fn enter() -> Result<(), String> {
     )
 ))]
 fn filter_system_calls() -> Result<(), Box<dyn std::error::Error>> {
-    use raft_core::collections::map_of;
     use seccompiler::{BpfProgram, SeccompAction, SeccompFilter};
+    use std::collections::BTreeMap;
 
     let allowed = [
         libc::SYS_read,
@@ -87,7 +87,7 @@ fn filter_system_calls() -> Result<(), Box<dyn std::error::Error>> {
         libc::SYS_rt_sigreturn,
         libc::SYS_exit_group,
     ];
-    let rules = map_of(allowed.into_iter().map(|call| (call, Vec::new())));
+    let rules = BTreeMap::from_iter(allowed.into_iter().map(|call| (call, Vec::new())));
     let refuse = SeccompAction::Errno(libc::EPERM.cast_unsigned());
     let processor = std::env::consts::ARCH.try_into()?;
     let filter = SeccompFilter::new(rules, refuse, SeccompAction::Allow, processor)?;

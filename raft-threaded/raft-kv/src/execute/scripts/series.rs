@@ -1,7 +1,7 @@
 //! A series of scripts that a worker runs without waiting for its node.
 //!
 //! The worker applies the writes of each script to its copies of the keys, as the node does later.
-//! So a series also has the plain writes between its scripts, and ends before any other program.
+//! So a series also has the plain writes between its scripts, and ends before any other routine.
 //!
 //! Invariant: each script sees in the worker what it would see after the node had executed all
 //! that precedes it.
@@ -12,15 +12,15 @@ use bytes::Bytes;
 use raft_core::Span;
 
 use super::protocol::{Invocation, Series, Task};
-use crate::kv::compute::overlay::Overlay;
-use crate::kv::execute::Call;
-use crate::kv::parse::{Code, Item, Program, Script, scripts};
-use crate::kv::store::Step;
-use crate::kv::store::excerpt::{Excerpt, KeyState};
+use crate::compute::overlay::Overlay;
+use crate::execute::Call;
+use crate::parse::{Code, Item, Routine, Script, scripts};
+use crate::store::Step;
+use crate::store::excerpt::{Excerpt, KeyState};
 
 /// The maximum size of the declared keys and values that are sent for one script or write.
 const EXCERPT_BYTES_MAX: usize = 64 << 10;
-/// The size from which a series takes no further program.
+/// The size from which a series takes no further routine.
 const SERIES_BYTES_MAX: usize = 512 << 10;
 
 /// A series that is being put together.
@@ -47,29 +47,29 @@ impl<'a> Builder<'a> {
         self.scripts
     }
 
-    /// Adds the first programs, until there are `scripts_max` scripts or one that cannot be added.
+    /// Adds the first routines, until there are `scripts_max` scripts or one that cannot be added.
     pub(super) fn add_calls(&mut self, calls: &[Call], scripts_max: usize) {
         for call in calls {
             let has_room = self.scripts < scripts_max && self.bytes < SERIES_BYTES_MAX;
-            if !has_room || !self.add_program(&call.program, call.rights.may_write) {
+            if !has_room || !self.add_routine(&call.routine, call.rights.may_write) {
                 return;
             }
         }
     }
 
     /// Adds a script or the start of a transaction. Returns whether more may follow.
-    fn add_program(&mut self, program: &Program, may_write: bool) -> bool {
-        match program {
-            Program::Script(script @ Script::Run { .. }) => {
+    fn add_routine(&mut self, routine: &Routine, may_write: bool) -> bool {
+        match routine {
+            Routine::Script(script @ Script::Run { .. }) => {
                 self.add_script(script, may_write).is_ok()
             }
-            Program::Stale(program) => self.add_program(program, may_write),
+            Routine::Stale(routine) => self.add_routine(routine, may_write),
             // With watched keys, only the node knows whether the items are executed.
-            Program::Batch(batch) if batch.watched.0.is_empty() => {
+            Routine::Batch(batch) if batch.watched.0.is_empty() => {
                 let mut items = batch.items.iter();
                 items.all(|item| self.bytes < SERIES_BYTES_MAX && self.add_item(item, may_write))
             }
-            Program::Script(_) | Program::Batch(_) | Program::Computed(_) | Program::Command(_) => {
+            Routine::Script(_) | Routine::Batch(_) | Routine::Computed(_) | Routine::Command(_) => {
                 false
             }
         }
@@ -77,7 +77,7 @@ impl<'a> Builder<'a> {
 
     fn add_item(&mut self, item: &Item, may_write: bool) -> bool {
         match item {
-            Item::Program(program) => self.add_program(program, may_write),
+            Item::Routine(routine) => self.add_routine(routine, may_write),
             Item::Step(Step::Write(command)) => {
                 self.bytes += command.bytes();
                 if !may_write || self.bytes > SERIES_BYTES_MAX {

@@ -11,16 +11,16 @@ use std::process::ExitCode;
 
 use bytes::Bytes;
 use raft_core::{Span, Time};
+use raft_threaded::os::clock;
 
 use super::protocol::{Invocation, Message, Series, Task, VERSION, Words};
 use super::sandbox;
-use crate::base::clock;
-use crate::kv::compute::overlay::{Overlay, Rights};
-use crate::kv::execute::program::{execute_command, parse};
-use crate::kv::lua::{Aborted, Host, Interpreter, sha1};
-use crate::kv::parse::Parsed;
-use crate::kv::resp::Reply;
-use crate::kv::store::KvStore;
+use crate::compute::overlay::{Overlay, Rights};
+use crate::execute::routine::{execute_command, parse};
+use crate::lua::{Aborted, Host, Interpreter, sha1};
+use crate::parse::Parsed;
+use crate::resp::Reply;
+use crate::store::KvStore;
 
 /// The maximum memory of the predicted commands of one run.
 const PREDICTED_BYTES_MAX: usize = 256 << 10;
@@ -38,16 +38,16 @@ const UNSENT_BYTES_MAX: usize = 32 << 10;
 /// ```no_run
 /// fn main() -> std::process::ExitCode {
 ///     if std::env::args_os().nth(1).is_some_and(|word| word == "script-worker") {
-///         return raft_threaded::kv::run_script_worker();
+///         return raft_kv::run_script_worker();
 ///     }
-///     let mut limits = raft_threaded::kv::ClientLimits::default();
-///     limits.scripts = raft_threaded::kv::Scripts::Process("/proc/self/exe".into());
+///     let mut limits = raft_kv::ClientLimits::default();
+///     limits.scripts = raft_kv::Scripts::Process("/proc/self/exe".into());
 ///     // Start the server with `KvServer::start_with(options, &limits)`.
 ///     std::process::ExitCode::SUCCESS
 /// }
 /// ```
 ///
-/// [`Scripts::Process`]: crate::kv::Scripts::Process
+/// [`Scripts::Process`]: crate::Scripts::Process
 pub fn run_script_worker() -> ExitCode {
     let input = io::stdin().as_fd().try_clone_to_owned();
     let socket = input.ok().map(UnixStream::from);
@@ -204,7 +204,7 @@ impl NodeAccess<'_, '_> {
         let room = self.room.take()?.checked_sub(bytes.sum())?;
         let command = parse(words, self.state);
         // Computed commands may depend on the time of day.
-        if let Ok(Parsed::Program(_)) = command {
+        if let Ok(Parsed::Routine(_)) = command {
             return None;
         }
         let reply = execute_command(command, self.state).ok()?;

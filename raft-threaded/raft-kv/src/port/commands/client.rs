@@ -1,18 +1,17 @@
 //! `CLIENT LIST`, `INFO`, `KILL`, `SETINFO`, `NO-EVICT` and `NO-TOUCH`, in the format of Redis 7.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use bytes::Bytes;
 use mio::Token;
 use raft_core::Time;
 
-use crate::kv::parse::admin_words::number;
-use crate::kv::parse::table::{is, shown, syntax};
-use crate::kv::port::Connections;
-use crate::kv::port::connection::Connection;
-use crate::kv::port::connection::access::Permission;
-use crate::kv::resp::{Protocol, Reply};
+use crate::parse::admin_words::number;
+use crate::parse::table::{is, shown, syntax};
+use crate::port::connection::Connection;
+use crate::port::connection::access::Permission;
+use crate::resp::{Protocol, Reply};
 
 /// The total length of the names in a list above which long ones are shortened. It copies them.
 const LISTED_NAME_BYTES_MAX: usize = 20 << 20;
@@ -23,7 +22,7 @@ const LISTED_NAME_BYTES_MAX: usize = 20 << 20;
 pub(crate) fn answer(
     words: &[Bytes],
     own: Token,
-    connections: &mut Connections,
+    connections: &mut BTreeMap<Token, Connection>,
     now: Time,
 ) -> Option<(Reply, Vec<Token>)> {
     let (sub, rest) = words.split_first()?;
@@ -50,7 +49,11 @@ pub(crate) fn answer(
     Some((reply.unwrap_or_else(Reply::Error), killed))
 }
 
-fn list(words: &[Bytes], connections: &Connections, now: Time) -> Result<Reply, String> {
+fn list(
+    words: &[Bytes],
+    connections: &BTreeMap<Token, Connection>,
+    now: Time,
+) -> Result<Reply, String> {
     let is_listed: Box<dyn Fn(&Connection) -> bool> = match words {
         [] => Box::new(|_| true),
         [option, kind] if is(option, "TYPE") => {
@@ -196,7 +199,7 @@ impl<'a> Filter<'a> {
 fn kill(
     words: &[Bytes],
     own: Token,
-    connections: &mut Connections,
+    connections: &mut BTreeMap<Token, Connection>,
     now: Time,
     killed: &mut Vec<Token>,
 ) -> Result<Reply, String> {

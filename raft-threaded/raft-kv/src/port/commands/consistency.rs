@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use raft_core::replica::Stale;
 
-use crate::kv::resp::Reply;
+use crate::resp::Reply;
 
 fn age(stale: &Stale<Reply>) -> Option<Duration> {
     stale.age.map(Duration::from)

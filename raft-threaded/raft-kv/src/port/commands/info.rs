@@ -8,14 +8,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raft_core::{Span, Time};
+use raft_threaded::ServerStatus;
+use raft_threaded::os::clock;
+use raft_threaded::os::memory::memory_bytes;
 
 use super::NodeView;
-use crate::base::clock;
-use crate::base::process::memory_bytes;
-use crate::kv::parse::table::is;
-use crate::kv::resp::{REDIS_VERSION, Reply};
-use crate::kv::store::KvStore;
-use crate::types::status::ServerStatus;
+use crate::parse::table::is;
+use crate::resp::{REDIS_VERSION, Reply};
+use crate::store::KvStore;
 
 /// The version of `raft-kv`.
 pub(super) const RAFT_KV_VERSION: &str = env!("CARGO_PKG_VERSION");

@@ -1,16 +1,16 @@
 //! `COMMAND` and `CONFIG GET`: the commands and settings of this server, for clients and tools.
 
+use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use bytes::Bytes;
-use raft_core::collections::VecMap;
 
 use super::unknown_sub;
-use crate::kv::parse::ReplySize;
-use crate::kv::parse::table::{COMMANDS, Spec, is, syntax, wrong_arity};
-use crate::kv::port::connection::Repeating;
-use crate::kv::resp::{Limits, Reply, ReplyType};
-use crate::kv::store::{glob, parse_number};
+use crate::parse::ReplySize;
+use crate::parse::table::{COMMANDS, Spec, is, syntax, wrong_arity};
+use crate::port::connection::Repeating;
+use crate::resp::{Limits, Reply, ReplyType};
+use crate::store::{glob, parse_number};
 
 /// The number of steps for all patterns and names of a command. Releases allow 10,000 for each name.
 const PATTERN_STEPS: u64 = 10_000 * COMMANDS.len() as u64;
@@ -33,7 +33,7 @@ pub(super) fn describe(arguments: &[Bytes]) -> Reply {
 
 /// Returns the reply to `COMMAND INFO` with these names.
 pub(crate) fn describe_named(names: &[Bytes]) -> Repeating {
-    static BY_NAME: LazyLock<VecMap<&[u8], usize>> = LazyLock::new(|| {
+    static BY_NAME: LazyLock<BTreeMap<&[u8], usize>> = LazyLock::new(|| {
         COMMANDS
             .iter()
             .map(|spec| spec.name.as_bytes())
@@ -192,7 +192,7 @@ pub(super) fn config(arguments: &[Bytes], max_memory: u64) -> Reply {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kv::parse::table::split;
+    use crate::parse::table::split;
 
     fn asked(request: &str) -> Reply {
         describe(&split(request))

@@ -9,18 +9,18 @@ pub(crate) mod wait;
 
 use bytes::Bytes;
 use raft_core::ClusterId;
+use raft_threaded::ServerStatus;
 
 use self::info::{Facts, RAFT_KV_VERSION};
 pub(super) use self::introspection::describe_named;
 use self::introspection::{config, describe};
 use super::connection::access::{Access, Permission};
 use super::connection::{Connection, SHORT_NAME_BYTES};
-use crate::kv::compute::commands;
-use crate::kv::parse::table::{self, is, shown};
-use crate::kv::parse::{Local, admin};
-use crate::kv::resp::{Protocol, REDIS_VERSION, Reply};
-use crate::kv::store::parse_number;
-use crate::types::status::ServerStatus;
+use crate::compute::commands;
+use crate::parse::table::{self, is, shown};
+use crate::parse::{Local, admin};
+use crate::resp::{Protocol, REDIS_VERSION, Reply};
+use crate::store::parse_number;
 
 /// The state of the node and its clients that replies need.
 pub(crate) struct NodeView<'a> {

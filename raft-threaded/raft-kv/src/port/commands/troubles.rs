@@ -1,11 +1,9 @@
 //! The status in JSON, with the list of troubles that `raft-kv check` reads.
 //!
-//! Invariant: each trouble carries its text and its verdict, so a program also handles the kinds of later servers.
+//! Invariant: each trouble carries its text and its severity, so a program also handles the kinds of later servers.
 
+use raft_threaded::{HealthIssue, ServerStatus};
 use serde::Serialize;
-
-use crate::types::status::ServerStatus;
-use crate::types::trouble::HealthIssue;
 
 /// [`ServerStatus`] cannot get another field, because programs may construct it.
 #[derive(Serialize)]
@@ -46,7 +44,7 @@ pub(super) fn status_json(
 }
 
 /// Returns the kind of a trouble, and whether it fails `raft-kv check`.
-const fn verdict(trouble: &HealthIssue) -> (&'static str, bool) {
+const fn classify(trouble: &HealthIssue) -> (&'static str, bool) {
     match trouble {
         HealthIssue::Halted(_) => ("halted", true),
         HealthIssue::WrongState => ("wrong_state", true),
@@ -83,7 +81,7 @@ const fn verdict(trouble: &HealthIssue) -> (&'static str, bool) {
 }
 
 fn listed(trouble: &HealthIssue, status: &ServerStatus) -> Listed {
-    let (kind, fails_check) = verdict(trouble);
+    let (kind, fails_check) = classify(trouble);
     let text = if let (HealthIssue::NoLeader, Some(why)) = (trouble, &status.no_leader) {
         format!("{trouble}: {why}")
     } else if let (HealthIssue::DiskFull, Some(limit)) = (trouble, &status.node.disk_limit) {
@@ -118,7 +116,7 @@ mod tests {
             HealthIssue::CannotRestart(String::new()),
             HealthIssue::CertificateRefused(String::new()),
         ] {
-            let (kind, fails_check) = verdict(&trouble);
+            let (kind, fails_check) = classify(&trouble);
             assert!(fails_check, "{kind}");
         }
     }

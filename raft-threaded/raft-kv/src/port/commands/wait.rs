@@ -13,8 +13,8 @@ use std::collections::BTreeMap;
 use mio::Token;
 use raft_core::{Index, RoleKind, Status, Time};
 
-use crate::kv::parse::{Until, Wait};
-use crate::kv::port::connection::Slot;
+use crate::parse::{Until, Wait};
+use crate::port::connection::Slot;
 
 /// The waiting clients. Each connection waits at most once, because its next command is not processed meanwhile.
 #[derive(Debug, Default)]

@@ -3,9 +3,10 @@
 //! Invariant: before a client has sent the password, it receives no information except `NOAUTH`
 //! and the id of the cluster, and can occupy little memory.
 
-use crate::kv::parse::{Local, Parsed};
-use crate::kv::resp::{Limits, Reply};
-use crate::net::password::Password;
+use raft_threaded::Password;
+
+use crate::parse::{Local, Parsed};
+use crate::resp::{Limits, Reply};
 
 /// The start of the error of a server without a password, the same as in Redis.
 pub(crate) const NOT_ASKED: &str = "ERR AUTH";
@@ -146,7 +147,7 @@ impl Database {
             | Parsed::Read(_)
             | Parsed::StaleRead(_)
             | Parsed::Watch(_)
-            | Parsed::Program(_) => true,
+            | Parsed::Routine(_) => true,
             Parsed::Session
             | Parsed::Exec
             | Parsed::Wait(_)
@@ -167,7 +168,7 @@ impl Database {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kv::parse::table::parse_text;
+    use crate::parse::table::parse_text;
 
     /// A client port that is open to other machines must not let them destroy the cluster.
     #[test]

@@ -1,21 +1,21 @@
-//! Plain commands and reads among the programs of one connection: they *join* the programs.
+//! Plain commands and reads among the routines of one connection: they *join* the routines.
 //!
-//! Programs and requests to the replica take different ways, so each change between them would
+//! Routines and requests to the replica take different ways, so each change between them would
 //! wait for a commit. A joining command becomes a transaction with one item instead, and shares the
-//! job and the entry of the programs around it.
+//! job and the entry of the routines around it.
 //!
 //! Read first: `logged_reads.rs`. A joining read that fails is repeated in the same way.
 //!
 //! Invariant: a command joins only if a transaction gives it the same reply and the same limits.
 
 use bytes::Bytes;
+use raft_threaded::front::Request;
 
 use super::logged_reads::{self, Read};
 use super::{Connection, Slot, Waiting};
-use crate::kv::compute::commands::{Computed, SECOND};
-use crate::kv::parse::{Batch, Item, Parsed, Program, Reads};
-use crate::kv::store::{KvCommand, KvQuery, KvStore, MOVED_BYTES_MAX, Step, VALUE_BYTES_MAX};
-use crate::runtime::request::Request;
+use crate::compute::commands::{Computed, SECOND};
+use crate::parse::{Batch, Item, Parsed, Reads, Routine};
+use crate::store::{KvCommand, KvQuery, KvStore, MOVED_BYTES_MAX, Step, VALUE_BYTES_MAX};
 
 /// The most commands in a row that join. They cost more CPU time than on their own way, and a run
 /// of this length is worth a commit.
@@ -25,10 +25,10 @@ const APPEND_WEIGHT: usize = RUN_MAX / 8;
 /// The maximum size of a joining command.
 pub(super) const BYTES_MAX: usize = 256 << 10;
 
-/// A command as a program, and the relation of their replies.
+/// A command as a routine, and the relation of their replies.
 #[derive(Debug)]
 pub(crate) struct Joining {
-    pub(crate) program: Program,
+    pub(crate) routine: Routine,
     kind: Kind,
 }
 
@@ -36,13 +36,13 @@ pub(crate) struct Joining {
 enum Kind {
     /// The reply is that of the only item.
     Write,
-    /// The same, and the command is repeated if the cluster refuses the program.
+    /// The same, and the command is repeated if the cluster refuses the routine.
     Read(Read),
     /// The command is a transaction itself.
     Transaction,
 }
 
-/// Whether a step can join. `FLUSHALL` and `DBSIZE` concern the keys of all programs in a job.
+/// Whether a step can join. `FLUSHALL` and `DBSIZE` concern the keys of all routines in a job.
 fn fits(step: &Step) -> bool {
     match step {
         Step::Write(KvCommand::FlushAll) | Step::Read(KvQuery::DbSize) => false,
@@ -51,7 +51,7 @@ fn fits(step: &Step) -> bool {
     }
 }
 
-/// Whether the steps of a transaction can join. Programs may copy half as much as plain commands.
+/// Whether the steps of a transaction can join. Routines may copy half as much as plain commands.
 pub(super) fn all_fit<'a>(mut steps: impl Iterator<Item = &'a Step> + Clone) -> bool {
     appends(steps.clone()) * VALUE_BYTES_MAX <= MOVED_BYTES_MAX / 2 && steps.all(fits)
 }
@@ -63,17 +63,17 @@ fn appends<'a>(steps: impl Iterator<Item = &'a Step>) -> usize {
 
 impl Joining {
     fn new(item: Item, bytes: usize, kind: Kind) -> Self {
-        let program = Program::Batch(Batch {
+        let routine = Routine::Batch(Batch {
             items: vec![item],
             queued_bytes: size_of::<Item>() + bytes,
             ..Batch::default()
         });
-        Self { program, kind }
+        Self { routine, kind }
     }
 
     /// Returns what the command counts towards [`RUN_MAX`].
     fn weight(&self) -> usize {
-        let Program::Batch(batch) = &self.program else {
+        let Routine::Batch(batch) = &self.routine else {
             return 1;
         };
         (appends(batch.items.iter().filter_map(Item::step)) * APPEND_WEIGHT).max(1)
@@ -86,7 +86,7 @@ impl Joining {
         };
         let bytes = command.bytes();
         (bytes <= BYTES_MAX && all_fit(steps.iter())).then(|| Self {
-            program: Program::Batch(Batch {
+            routine: Routine::Batch(Batch {
                 watched: watched.clone(),
                 items: steps.iter().cloned().map(Item::Step).collect(),
                 queued_bytes: steps.len() * size_of::<Item>() + bytes,
@@ -103,34 +103,34 @@ impl Joining {
         fits(&step).then(|| Self::new(Item::Step(step), bytes, kind))
     }
 
-    fn of_read_only(program: &Program) -> Option<Self> {
+    fn of_read_only(routine: &Routine) -> Option<Self> {
         // Commands travel to the leader as their words.
-        let sendable = match program {
-            Program::Computed(Computed::GetRange { key, first, last }) => Program::Command(vec![
+        let sendable = match routine {
+            Routine::Computed(Computed::GetRange { key, first, last }) => Routine::Command(vec![
                 "GETRANGE".into(),
                 key.clone(),
                 first.to_string().into(),
                 last.to_string().into(),
             ]),
-            Program::Computed(Computed::ExpireTime { key, unit }) => {
+            Routine::Computed(Computed::ExpireTime { key, unit }) => {
                 let is_seconds = *unit == SECOND;
                 let name = if is_seconds {
                     "EXPIRETIME"
                 } else {
                     "PEXPIRETIME"
                 };
-                Program::Command(vec![name.into(), key.clone()])
+                Routine::Command(vec![name.into(), key.clone()])
             }
-            Program::Script(script) if script.only_reads() => program.clone(),
-            Program::Computed(_)
-            | Program::Command(_)
-            | Program::Batch(_)
-            | Program::Stale(_)
-            | Program::Script(_) => return None,
+            Routine::Script(script) if script.only_reads() => routine.clone(),
+            Routine::Computed(_)
+            | Routine::Command(_)
+            | Routine::Batch(_)
+            | Routine::Stale(_)
+            | Routine::Script(_) => return None,
         };
-        let bytes = program.bytes();
-        let kind = Kind::Read(Read::Program(program.clone()));
-        (bytes <= BYTES_MAX).then(|| Self::new(Item::Program(sendable), bytes, kind))
+        let bytes = routine.bytes();
+        let kind = Kind::Read(Read::Routine(routine.clone()));
+        (bytes <= BYTES_MAX).then(|| Self::new(Item::Routine(sendable), bytes, kind))
     }
 
     /// Converts a request that was not sent yet, if it can join.
@@ -146,9 +146,9 @@ impl Joining {
 }
 
 impl Connection {
-    /// Converts a command that follows pending programs, if it can join them.
+    /// Converts a command that follows pending routines, if it can join them.
     pub(crate) fn join(&mut self, parsed: &Parsed) -> Option<Joining> {
-        if !self.is_waiting_for(Waiting::Programs) || self.joined_in_a_row >= RUN_MAX {
+        if !self.is_waiting_for(Waiting::Routines) || self.joined_in_a_row >= RUN_MAX {
             return None;
         }
         // A read that may be stale must also work without a leader.
@@ -156,13 +156,13 @@ impl Connection {
         match parsed {
             Parsed::Write(command) => Joining::of_write(command),
             Parsed::Read(query) if is_fresh => Joining::of_query(query),
-            Parsed::Program(program) if is_fresh => Joining::of_read_only(program),
-            Parsed::Exec => self.transaction.take_joining().map(|program| Joining {
-                program,
+            Parsed::Routine(routine) if is_fresh => Joining::of_read_only(routine),
+            Parsed::Exec => self.transaction.take_joining().map(|routine| Joining {
+                routine,
                 kind: Kind::Transaction,
             }),
             Parsed::Read(_)
-            | Parsed::Program(_)
+            | Parsed::Routine(_)
             | Parsed::Session
             | Parsed::Once(..)
             | Parsed::Watch(_)
@@ -173,41 +173,41 @@ impl Connection {
         }
     }
 
-    /// Converts a read that follows programs that only read, if it can join them. Unlike a
+    /// Converts a read that follows routines that only read, if it can join them. Unlike a
     /// transaction, it stays at this node, so it does not share the fate of the leader.
-    pub(crate) fn join_reads(&self, parsed: &Parsed) -> Option<Program> {
+    pub(crate) fn join_reads(&self, parsed: &Parsed) -> Option<Routine> {
         let Parsed::Read(query) = parsed else {
             return None;
         };
-        let may_join = self.is_waiting_for(Waiting::ReadPrograms)
+        let may_join = self.is_waiting_for(Waiting::ReadRoutines)
             && self.joined_in_a_row < RUN_MAX
             && matches!(self.reads, Reads::Fresh(_))
             && fits(&Step::Read(query.clone()));
-        may_join.then(|| Program::Computed(Computed::Query(query.clone())))
+        may_join.then(|| Routine::Computed(Computed::Query(query.clone())))
     }
 
-    /// Makes way for a program: converts the requests before it, which were not sent yet. Returns
+    /// Makes way for a routine: converts the requests before it, which were not sent yet. Returns
     /// none if other requests are pending, or if that would save no commit.
-    pub(crate) fn let_program<'a>(
+    pub(crate) fn let_routine<'a>(
         &self,
-        program: &Program,
+        routine: &Routine,
         unsent: impl ExactSizeIterator<Item = &'a Request<KvStore>>,
     ) -> Option<Vec<Joining>> {
-        let can_follow = match Waiting::of_program(program) {
-            Waiting::Programs => true,
-            Waiting::ReadPrograms => {
-                matches!(self.reads, Reads::Fresh(_)) && Joining::of_read_only(program).is_some()
+        let can_follow = match Waiting::of_routine(routine) {
+            Waiting::Routines => true,
+            Waiting::ReadRoutines => {
+                matches!(self.reads, Reads::Fresh(_)) && Joining::of_read_only(routine).is_some()
             }
             Waiting::Reads
             | Waiting::StaleReads
-            | Waiting::StalePrograms
+            | Waiting::StaleRoutines
             | Waiting::Writes
             | Waiting::SingleQuery
             | Waiting::Admin => false,
         };
         // Commands never wait for the scripts after them, so those need a job of their own. A script
         // that may write then has the following commands join it; one that only reads does not.
-        let is_worth_it = (program.only_reads() || !program.has_script())
+        let is_worth_it = (routine.only_reads() || !routine.has_script())
             && can_follow
             && unsent.len() <= RUN_MAX;
         let are_plain = self.is_waiting_for(Waiting::Writes) || self.is_waiting_for(Waiting::Reads);
@@ -219,17 +219,17 @@ impl Connection {
         (weight <= RUN_MAX).then_some(converted)
     }
 
-    /// Notes that the pending command in `slot` runs as a program. Returns that with its memory.
-    pub(crate) fn joined(&mut self, slot: Slot, joining: Joining) -> (Program, usize) {
+    /// Notes that the pending command in `slot` runs as a routine. Returns that with its memory.
+    pub(crate) fn joined(&mut self, slot: Slot, joining: Joining) -> (Routine, usize) {
         self.joined_in_a_row += joining.weight();
         match joining.kind {
             Kind::Write => self.replies.wrap_write(slot),
             Kind::Read(read) => self.replies.log(slot, read),
             Kind::Transaction => {}
         }
-        self.waiting = Some(Waiting::Programs);
-        let bytes = joining.program.bytes();
-        self.programs.add(slot, bytes);
-        (joining.program, bytes)
+        self.waiting = Some(Waiting::Routines);
+        let bytes = joining.routine.bytes();
+        self.routines.add(slot, bytes);
+        (joining.routine, bytes)
     }
 }

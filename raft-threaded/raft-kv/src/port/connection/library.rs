@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 
-use crate::kv::parse::table::{is, shown, wrong_arity};
-use crate::kv::resp::Reply;
+use crate::parse::table::{is, shown, wrong_arity};
+use crate::resp::Reply;
 
 /// The length that is kept of a library's name or version.
 const LIBRARY_BYTES_MAX: usize = 256;

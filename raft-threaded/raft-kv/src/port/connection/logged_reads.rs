@@ -5,15 +5,15 @@
 //! round trip for each change between reads and writes. The read is proposed instead, as a transaction with one step.
 
 use raft_core::RequestId;
+use raft_core::remote::Failure;
 use raft_core::replica::RequestError;
+use raft_threaded::ClientError;
+use raft_threaded::front::Request;
 
 use super::Waiting;
-use crate::kv::parse::Program;
-use crate::kv::resp::Reply;
-use crate::kv::store::{KvCommand, KvQuery, KvStore, Step, Watched};
-use crate::runtime::request::Request;
-use crate::types::error::ClientError;
-use crate::types::retry::Failure;
+use crate::parse::Routine;
+use crate::resp::Reply;
+use crate::store::{KvCommand, KvQuery, KvStore, Step, Watched};
 
 /// The maximum size of the keys of a read in the log.
 const KEYS_BYTES_MAX: usize = 4 << 10;
@@ -24,7 +24,7 @@ const KEYS_MAX: usize = 256;
 #[derive(Debug)]
 pub(crate) enum Read {
     Query(KvQuery),
-    Program(Program),
+    Routine(Routine),
 }
 
 /// The effect of a request, as far as it is known.
@@ -89,7 +89,7 @@ impl Read {
     pub(super) const fn kind(&self) -> Waiting {
         match self {
             Self::Query(_) => Waiting::Reads,
-            Self::Program(_) => Waiting::ReadPrograms,
+            Self::Routine(_) => Waiting::ReadRoutines,
         }
     }
 
@@ -105,7 +105,7 @@ impl Read {
         match (self, only_reply(reply)) {
             // Transactions have a lower limit than the query alone.
             (Self::Query(_), error @ Reply::Error(_)) => Err(error),
-            (Self::Query(_) | Self::Program(_), reply) => Ok(reply),
+            (Self::Query(_) | Self::Routine(_), reply) => Ok(reply),
         }
     }
 }

@@ -1,17 +1,17 @@
 //! The memory of a connection, as the budget of all clients counts it.
 
 use raft_core::Time;
-use raft_core::remote::internal::Use;
+use raft_threaded::net::Use;
 
 use super::access::Permission;
 use super::{Connection, Waiting};
-use crate::kv::parse::{Parsed, Program};
+use crate::parse::{Parsed, Routine};
 
 impl Connection {
     /// Returns the memory that the connection occupies.
     pub(crate) fn bytes(&self) -> usize {
         let (input, output) = self.buffered();
-        input + output + self.held_bytes() + self.programs.bytes() + self.name.len()
+        input + output + self.held_bytes() + self.routines.bytes() + self.name.len()
     }
 
     /// Returns the memory of its buffers, which is limited even if the process has enough.
@@ -33,7 +33,7 @@ impl Connection {
     /// Returns the memory of a transaction that has not begun to run.
     fn transaction_bytes(&self) -> usize {
         let mut bytes = self.transaction.bytes();
-        if let Some(Parsed::Program(Program::Batch(batch))) = &self.held {
+        if let Some(Parsed::Routine(Routine::Batch(batch))) = &self.held {
             bytes += batch.bytes();
         }
         bytes
@@ -63,9 +63,9 @@ impl Connection {
         // A `WAIT`, or an unread reply, can hold a command for as long as the client wants.
         let is_limited = self.pending > 0 && self.waiting != Some(Waiting::Admin);
         if is_limited && self.held.is_some() {
-            self.programs.bytes() + self.held_bytes() + self.transaction_bytes()
+            self.routines.bytes() + self.held_bytes() + self.transaction_bytes()
         } else {
-            self.programs.bytes()
+            self.routines.bytes()
         }
     }
 

@@ -1,7 +1,7 @@
 //! The connection of one client: its input, pending requests and output.
 //!
 //! Invariant: replies are sent in the order of their commands, and each command sees the effects of those before it, and
-//! of none after it. Therefore reads and writes are pending together only in the log, or as programs. An
+//! of none after it. Therefore reads and writes are pending together only in the log, or as routines. An
 //! administrative request is pending alone.
 
 pub(crate) mod access;
@@ -11,8 +11,9 @@ pub(crate) mod logged_reads;
 mod memory;
 mod output;
 mod pipeline;
-mod program_memory;
+pub(super) mod place;
 mod reply_order;
+mod routine_memory;
 pub(crate) mod slowlog;
 pub(crate) mod transaction;
 mod waiting;
@@ -24,25 +25,24 @@ use std::net::{Shutdown, SocketAddr};
 use bytes::{Bytes, BytesMut};
 use mio::net::TcpStream;
 use raft_core::Time;
+use raft_threaded::net::Stream;
 
 use self::access::{Access, Database, Permission};
 use self::library::Library;
 use self::output::Output;
-use self::program_memory::ProgramMemory;
+pub(crate) use self::output::{Repeating, shared_bytes};
+use self::place::Place;
 use self::reply_order::Replies;
+pub(crate) use self::reply_order::Slot;
+use self::routine_memory::RoutineMemory;
 use self::transaction::Transaction;
+pub(crate) use self::waiting::Waiting;
 use self::write_stop::WriteStop;
 use super::FULL;
 use super::notes::{Event, Subject};
-use super::reserve::Place;
-use crate::kv::parse::table::has_subcommands;
-use crate::kv::parse::{Parsed, Reads};
-use crate::kv::resp::{Limits, Parser, Protocol, Reply, Request as Words};
-use crate::net::stream::Stream;
-
-pub(crate) use self::output::{Repeating, shared_bytes};
-pub(crate) use self::reply_order::Slot;
-pub(crate) use self::waiting::Waiting;
+use crate::parse::table::has_subcommands;
+use crate::parse::{Parsed, Reads};
+use crate::resp::{Limits, Parser, Protocol, Reply, Request as Words};
 
 /// The maximum number of unparsed bytes, unless a single argument is longer or the client does not read.
 const INPUT_BYTES_MAX: usize = 256 << 10;
@@ -56,7 +56,7 @@ const UNSENT_BYTES_MAX: usize = 1 << 20;
 const SCARCE_BYTES: usize = 16 << 10;
 /// The expected size of the first reply.
 const REPLY_BYTES: usize = 1 << 10;
-/// The size of the pending programs and of the expected replies above which no more commands are executed.
+/// The size of the pending routines and of the expected replies above which no more commands are executed.
 const EXPECTED_BYTES_MAX: usize = 16 << 20;
 /// The length that is kept of a command's name.
 const COMMAND_BYTES_MAX: usize = 32;
@@ -104,8 +104,8 @@ pub(crate) struct Connection {
     write_stop: Option<WriteStop>,
     /// The number of requests without a reply.
     pub(super) pending: usize,
-    programs: ProgramMemory,
-    /// The number of commands that have joined programs since the last real one.
+    routines: RoutineMemory,
+    /// The number of commands that have joined routines since the last real one.
     joined_in_a_row: usize,
     /// The size of the largest recent reply.
     reply_bytes: usize,
@@ -186,7 +186,7 @@ impl Connection {
             waiting: None,
             write_stop: None,
             pending: 0,
-            programs: ProgramMemory::default(),
+            routines: RoutineMemory::default(),
             joined_in_a_row: 0,
             reply_bytes: REPLY_BYTES,
             share: 0,
@@ -345,7 +345,7 @@ impl Connection {
         // Replies may take as much memory as the commands that wait: execution releases the memory of these.
         let unsent_max = unsent_max.max(self.input.len());
         let replies = self.pending.saturating_mul(self.reply_bytes);
-        let expected = replies.saturating_add(self.programs.bytes());
+        let expected = replies.saturating_add(self.routines.bytes());
         let expected_max = self.share.clamp(SCARCE_BYTES, EXPECTED_BYTES_MAX);
         self.unsent_bytes() < unsent_max
             && self.pending < PENDING_MAX

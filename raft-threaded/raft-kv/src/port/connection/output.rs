@@ -7,7 +7,7 @@ use std::io::{self, IoSlice, Write};
 
 use bytes::Bytes;
 
-use crate::kv::resp::{Protocol, Reply};
+use crate::resp::{Protocol, Reply};
 
 /// The length from which a value is shared instead of copied.
 const SHARED_BYTES_MIN: usize = 16 << 10;

@@ -1,15 +1,15 @@
 //! The pending requests of a connection: which commands may join them, and where their replies go.
 
 use raft_core::RequestId;
+use raft_threaded::front::Request;
 
 use super::logged_reads::{self, Effect, Read};
 use super::slowlog::SlowLog;
 use super::{Connection, Slot, Waiting};
-use crate::kv::compute::commands::Computed;
-use crate::kv::parse::{Local, Parsed, Program, Reads};
-use crate::kv::resp::Reply;
-use crate::kv::store::{KvQuery, KvStore};
-use crate::runtime::request::Request;
+use crate::compute::commands::Computed;
+use crate::parse::{Local, Parsed, Reads, Routine};
+use crate::resp::Reply;
+use crate::store::{KvQuery, KvStore};
 
 /// The memory of a full page of `SCAN`, with the overhead of its keys.
 const PAGE_BYTES: usize = 2 << 20;
@@ -44,8 +44,8 @@ impl Connection {
     /// Whether a request of this kind may be sent now.
     fn may_ask(&self, kind: Waiting) -> bool {
         let is_alone = self.pending == 0 && !self.replies.has_failed();
-        // A program first confirms its state by a query, which follows the pending ones.
-        let follows_reads = kind == Waiting::ReadPrograms && self.is_waiting_for(Waiting::Reads);
+        // A routine first confirms its state by a query, which follows the pending ones.
+        let follows_reads = kind == Waiting::ReadRoutines && self.is_waiting_for(Waiting::Reads);
         is_alone
             || follows_reads
             || self.is_waiting_for(kind) && !matches!(kind, Waiting::SingleQuery | Waiting::Admin)
@@ -94,17 +94,17 @@ impl Connection {
         self.reply_bytes = self.reply_bytes.max(PAGE_BYTES);
     }
 
-    /// Notes that the last command begins as a program with this much memory; returns the position of its reply.
-    pub(crate) fn asked_program(&mut self, program: &Program, bytes: usize) -> Slot {
-        if program.lists_keys() {
+    /// Notes that the last command begins as a routine with this much memory; returns the position of its reply.
+    pub(crate) fn asked_routine(&mut self, routine: &Routine, bytes: usize) -> Slot {
+        if routine.lists_keys() {
             self.expect_page();
         }
-        let slot = self.asked(Waiting::of_program(program));
-        self.programs.add(slot, bytes);
-        if self.pending > 1 && self.waiting == Some(Waiting::ReadPrograms) {
-            self.keep_behind(slot, Read::Program(program.clone()));
+        let slot = self.asked(Waiting::of_routine(routine));
+        self.routines.add(slot, bytes);
+        if self.pending > 1 && self.waiting == Some(Waiting::ReadRoutines) {
+            self.keep_behind(slot, Read::Routine(routine.clone()));
         }
-        if matches!(program, Program::Computed(Computed::Query(_))) {
+        if matches!(routine, Routine::Computed(Computed::Query(_))) {
             self.joined_in_a_row += 1;
         } else {
             self.joined_in_a_row = 0;
@@ -120,7 +120,7 @@ impl Connection {
         }
     }
 
-    /// Stores the reply to a program or a wait.
+    /// Stores the reply to a routine or a wait.
     pub(crate) fn completed(
         &mut self,
         slot: Slot,
@@ -128,7 +128,7 @@ impl Connection {
         effect: Effect,
         slow: &mut SlowLog,
     ) {
-        self.programs.release(slot);
+        self.routines.release(slot);
         self.replied(slot, reply, effect, slow);
     }
 
@@ -171,8 +171,8 @@ impl Connection {
         }
         let repeated = self.replies.repeat();
         for (slot, read) in &repeated {
-            if let Read::Program(program) = read {
-                self.programs.add(*slot, program.bytes());
+            if let Read::Routine(routine) = read {
+                self.routines.add(*slot, routine.bytes());
             }
         }
         self.pending = repeated.len();

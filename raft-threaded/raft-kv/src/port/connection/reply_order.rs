@@ -8,8 +8,8 @@ use raft_core::Time;
 use super::logged_reads::{self, Effect, Read};
 use super::output::shared_bytes;
 use super::slowlog::Notes;
-use crate::kv::port::notes::{self, Event, Subject};
-use crate::kv::resp::Reply;
+use crate::port::notes::{self, Event, Subject};
+use crate::resp::Reply;
 
 /// The position of a reply on its connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]

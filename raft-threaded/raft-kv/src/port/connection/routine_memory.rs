@@ -1,19 +1,19 @@
-//! The memory of the programs of a connection that have begun, and have no reply yet.
+//! The memory of the routines of a connection that have begun, and have no reply yet.
 //!
-//! The replica limits the memory of other requests. Programs wait outside of it, so they count as memory of their client.
+//! The replica limits the memory of other requests. Routines wait outside of it, so they count as memory of their client.
 
 use std::collections::BTreeMap;
 
 use super::Slot;
 
 #[derive(Debug, Default)]
-pub(super) struct ProgramMemory {
+pub(super) struct RoutineMemory {
     sizes: BTreeMap<Slot, usize>,
     /// The sum of the sizes.
     bytes: usize,
 }
 
-impl ProgramMemory {
+impl RoutineMemory {
     pub(super) const fn bytes(&self) -> usize {
         self.bytes
     }
@@ -23,7 +23,7 @@ impl ProgramMemory {
         self.bytes += bytes;
     }
 
-    /// Releases the memory of the program that a reply belongs to, if it belongs to one.
+    /// Releases the memory of the routine that a reply belongs to, if it belongs to one.
     pub(super) fn release(&mut self, slot: Slot) {
         self.bytes -= self.sizes.remove(&slot).unwrap_or(0);
     }

@@ -8,12 +8,12 @@ use std::net::SocketAddr;
 
 use bytes::Bytes;
 use raft_core::{DiskHealth, Span, Status, Term, Time};
+use raft_threaded::os::clock::since_1970;
 use tracing::warn;
 
-use crate::base::clock::since_1970;
-use crate::kv::parse::table::{is, shown, syntax};
-use crate::kv::resp::Reply;
-use crate::kv::store::parse_number;
+use crate::parse::table::{is, shown, syntax};
+use crate::resp::Reply;
+use crate::store::parse_number;
 
 /// The maximum number of words that are kept of a command, as in Redis.
 const WORDS_MAX: usize = 32;

@@ -4,7 +4,7 @@
 //! command uses the data in between. `WATCH` reads the indexes of the entries that last wrote some keys. If one of the keys is
 //! written before the transaction is applied, nothing is executed, and `EXEC` returns null.
 //!
-//! A transaction with commands that the log does not know, such as scripts, is a [`Program`] itself.
+//! A transaction with commands that the log does not know, such as scripts, is a [`Routine`] itself.
 
 use std::collections::BTreeSet;
 
@@ -12,9 +12,9 @@ use bytes::Bytes;
 use raft_core::Index;
 
 use super::joining;
-use crate::kv::parse::{Batch, Item, Local, Parsed, Program};
-use crate::kv::resp::Reply;
-use crate::kv::store::{KvQuery, Step, Watched};
+use crate::parse::{Batch, Item, Local, Parsed, Routine};
+use crate::resp::Reply;
+use crate::store::{KvQuery, Step, Watched};
 
 /// The transaction of a connection.
 #[derive(Debug, Default)]
@@ -42,9 +42,9 @@ struct Queued {
 }
 
 impl Queued {
-    fn take_program(&mut self) -> Program {
-        // An earlier `WATCH` may still be in progress: `watched` follows when the program begins.
-        Program::Batch(Batch {
+    fn take_routine(&mut self) -> Routine {
+        // An earlier `WATCH` may still be in progress: `watched` follows when the routine begins.
+        Routine::Batch(Batch {
             items: core::mem::take(&mut self.items),
             queued_bytes: core::mem::take(&mut self.bytes) + self.overhead,
             ..Batch::default()
@@ -216,7 +216,7 @@ impl Transaction {
         Reply::Error(error)
     }
 
-    /// Converts `EXEC` to a program if the log does not know all queued commands; returns any other request unchanged.
+    /// Converts `EXEC` to a routine if the log does not know all queued commands; returns any other request unchanged.
     #[inline]
     pub(crate) fn compile(&mut self, parsed: Parsed) -> Parsed {
         let is_plain = |item: &Item| matches!(item, Item::Step(_));
@@ -226,21 +226,21 @@ impl Transaction {
                     && !queued.failed
                     && !queued.items.iter().all(is_plain) =>
             {
-                Parsed::Program(queued.take_program())
+                Parsed::Routine(queued.take_routine())
             }
             _ => parsed,
         }
     }
 
-    /// Converts `EXEC` of plain commands to a program, if they can join other programs.
-    pub(super) fn take_joining(&mut self) -> Option<Program> {
+    /// Converts `EXEC` of plain commands to a routine, if they can join other routines.
+    pub(super) fn take_joining(&mut self) -> Option<Routine> {
         let queued = self.queued.as_mut()?;
         let steps = queued.items.iter().filter_map(Item::step);
         let can_join = !queued.failed
             && queued.bytes + self.watched_bytes <= joining::BYTES_MAX
             && steps.clone().count() == queued.items.len()
             && joining::all_fit(steps);
-        can_join.then(|| queued.take_program())
+        can_join.then(|| queued.take_routine())
     }
 
     /// Executes `EXEC`: returns the whole transaction as one command. After [`Self::compile`], it has no steps.
@@ -270,7 +270,7 @@ impl Transaction {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kv::parse::table::parse;
+    use crate::parse::table::parse;
 
     #[test]
     fn a_watched_key_counts_once_until_it_is_forgotten() {

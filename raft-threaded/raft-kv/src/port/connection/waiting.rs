@@ -1,6 +1,6 @@
 //! The kinds of pending requests, by which a connection keeps the order of its commands.
 
-use crate::kv::parse::{Parsed, Program, Script};
+use crate::parse::{Parsed, Routine, Script};
 
 /// The kind of the pending requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -8,13 +8,13 @@ pub(crate) enum Waiting {
     Reads,
     /// Reads of `RAFT.STALE`. They are answered at once, so they would overtake other reads.
     StaleReads,
-    /// The same for programs, which confirm no state either.
-    StalePrograms,
-    /// Programs that only read. They run on other threads, so a later plain read would overtake them.
-    ReadPrograms,
+    /// The same for routines, which confirm no state either.
+    StaleRoutines,
+    /// Routines that only read. They run on other threads, so a later plain read would overtake them.
+    ReadRoutines,
     Writes,
     /// Commands that a single node computes, and that may write.
-    Programs,
+    Routines,
     /// A query that must be pending alone.
     SingleQuery,
     /// An administrative request or a wait. It must be pending alone, and may outlast the request timeout.
@@ -23,20 +23,20 @@ pub(crate) enum Waiting {
 
 impl Waiting {
     pub(crate) const fn may_write(self) -> bool {
-        matches!(self, Self::Writes | Self::Programs)
+        matches!(self, Self::Writes | Self::Routines)
     }
 
-    /// Returns the requests with which a program may be pending.
-    pub(crate) const fn of_program(program: &Program) -> Self {
-        if let Program::Stale(_) = program {
-            Self::StalePrograms
-        } else if program.only_reads() {
-            Self::ReadPrograms
-        } else if let Program::Script(Script::Exists(_)) = program {
+    /// Returns the requests with which a routine may be pending.
+    pub(crate) const fn of_routine(routine: &Routine) -> Self {
+        if let Routine::Stale(_) = routine {
+            Self::StaleRoutines
+        } else if routine.only_reads() {
+            Self::ReadRoutines
+        } else if let Routine::Script(Script::Exists(_)) = routine {
             // Earlier scripts are forgotten if they do not compile.
             Self::SingleQuery
         } else {
-            Self::Programs
+            Self::Routines
         }
     }
 
@@ -51,7 +51,7 @@ impl Waiting {
             // Later commands depend on the result.
             Parsed::Watch(_) => Some(Self::SingleQuery),
             Parsed::Admin(_) | Parsed::Wait(_) => Some(Self::Admin),
-            Parsed::Program(program) => Some(Self::of_program(program)),
+            Parsed::Routine(routine) => Some(Self::of_routine(routine)),
             Parsed::Local(_) => None,
         }
     }

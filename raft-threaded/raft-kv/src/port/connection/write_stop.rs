@@ -10,9 +10,9 @@
 use raft_core::{Span, Time};
 
 use super::{Connection, Slot, Waiting};
-use crate::kv::parse::{Parsed, Program};
-use crate::kv::port::errors::refusal_of_later_writes;
-use crate::kv::resp::Reply;
+use crate::parse::{Parsed, Routine};
+use crate::port::errors::refusal_of_later_writes;
+use crate::resp::Reply;
 
 /// The least duration of a stop if the client sends several commands at a time. A pipeline arrives
 /// in parts, between which the connection looks idle. Waiting for a silence of this length instead
@@ -67,7 +67,7 @@ impl Connection {
     /// Answers the next command with that error. Like any error of `EXEC`, it ends a transaction.
     pub(crate) fn refuse_write(&mut self, parsed: &Parsed, refusal: &str) {
         let mut error = refusal.to_string();
-        let is_exec = matches!(parsed, Parsed::Exec | Parsed::Program(Program::Batch(_)));
+        let is_exec = matches!(parsed, Parsed::Exec | Parsed::Routine(Routine::Batch(_)));
         if is_exec
             && self.transaction.is_open()
             && let Err(aborted) = self.transaction.exec()

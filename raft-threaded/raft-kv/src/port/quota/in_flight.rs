@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use raft_core::RequestId;
 
-use crate::kv::store::projection::{Change, Projection};
-use crate::kv::store::size::Growth;
+use crate::store::projection::{Change, Projection};
+use crate::store::size::Growth;
 
 #[derive(Debug, Default)]
 pub(super) struct InFlight {

@@ -15,6 +15,8 @@ mod shortage;
 
 use raft_core::replica::Replica;
 use raft_core::{Member, RequestId, Span, Status, Time};
+use raft_threaded::front::{LogLimit, Peers, Request};
+use raft_threaded::os::memory::{self, let_allocator_purge};
 use tracing::warn;
 
 use self::in_flight::{InFlight, Write};
@@ -22,15 +24,11 @@ use self::shortage::{Full, FullPeers, INTERVAL};
 pub(super) use self::shortage::{MESSAGE, Shortage};
 use super::limits::{self, MemoryGuard, MemoryPlan, UsableSpace};
 use super::{GetStatus, Requests};
-use crate::base::log_limit::LogLimit;
-use crate::base::process::{Resident, let_allocator_purge};
-use crate::kv::execute::Room;
-use crate::kv::store::freeing::is_freeing;
-use crate::kv::store::projection::Change;
-use crate::kv::store::size::{Growth, Size};
-use crate::kv::store::{KvCommand, KvStore};
-use crate::runtime::front::Peers;
-use crate::runtime::request::Request;
+use crate::execute::Room;
+use crate::store::freeing::is_freeing;
+use crate::store::projection::Change;
+use crate::store::size::{Growth, Size};
+use crate::store::{KvCommand, KvStore};
 
 const MIB: u64 = 1 << 20;
 /// The room above which writes in flight do not matter, because the replica limits them to much less.
@@ -48,7 +46,7 @@ const SESSIONS: &str = "OOM sessions and their replies take too much of the quot
 const BURST: &str =
     "BUSY too many large writes are in flight for the room that is left: send it again";
 
-enum Verdict {
+enum Decision {
     Admit,
     Refuse(&'static str),
     /// The decision needs the store, which is being called.
@@ -103,7 +101,7 @@ pub(super) struct Quota {
 }
 
 fn resident_bytes() -> u64 {
-    Resident::read().map_or(0, |resident| resident.anonymous_bytes)
+    memory::anonymous_bytes().unwrap_or(0)
 }
 
 const fn command_of(request: &Request<KvStore>) -> Option<&KvCommand> {
@@ -228,22 +226,24 @@ impl Quota {
         unchecked.append(requests);
         for (id, request) in unchecked {
             match self.check(id, &request, store, now) {
-                Verdict::Admit => requests.push((id, request)),
+                Decision::Admit => requests.push((id, request)),
                 // The memory is about to come back, as after `FLUSHALL`.
-                Verdict::Refuse(error) if self.was_freeing && error == Shortage::Memory.error() => {
+                Decision::Refuse(error)
+                    if self.was_freeing && error == Shortage::Memory.error() =>
+                {
                     self.waiting.push((id, request));
                 }
-                Verdict::Refuse(error) => self.refused.push((id, error)),
-                Verdict::Wait => self.waiting.push((id, request)),
+                Decision::Refuse(error) => self.refused.push((id, error)),
+                Decision::Wait => self.waiting.push((id, request)),
             }
         }
     }
 
-    /// Counts the transactions of programs, which were checked when they ran, among the writes in flight.
-    pub(super) fn count_programs(&mut self, requests: &Requests, store: Option<&KvStore>) {
+    /// Counts the transactions of routines, which were checked when they ran, among the writes in flight.
+    pub(super) fn count_routines(&mut self, requests: &Requests, store: Option<&KvStore>) {
         if let Some(room) = self.room() {
             for (id, request) in requests {
-                // Programs hold other writes back, and release them among their own.
+                // Routines hold other writes back, and release them among their own.
                 if self.in_flight.contains(*id) {
                     continue;
                 }
@@ -383,19 +383,19 @@ impl Quota {
         request: &Request<KvStore>,
         store: Option<&KvStore>,
         now: Time,
-    ) -> Verdict {
+    ) -> Decision {
         // The requests of a connection keep their order. An administrative one is always alone.
         if self.has_waiting() && !matches!(request, Request::Admin(_)) {
-            return Verdict::Wait;
+            return Decision::Wait;
         }
         if self.overfills_sessions(request) {
             self.warn_of_sessions(now);
-            return Verdict::Refuse(SESSIONS);
+            return Decision::Refuse(SESSIONS);
         }
         let room = self.scarce_room();
         let of_session = self.growth_of_sessions(request);
         if let Some(error) = room.refusal(of_session, None) {
-            return Verdict::Refuse(error);
+            return Decision::Refuse(error);
         }
 
         let growth = growth_of(request, store);
@@ -409,18 +409,18 @@ impl Quota {
         let mut change = None;
         if command_of(request).is_some() && (room.needs_prediction(growth) || may_pass_limit) {
             if store.is_none() {
-                return Verdict::Wait;
+                return Decision::Wait;
             }
             change = self.predict(request, store);
         }
         if let Some(error) = room.refusal(growth, change.as_ref()) {
-            return Verdict::Refuse(error);
+            return Decision::Refuse(error);
         }
         if may_fill_node || may_pass_limit && change.as_ref().is_none_or(Change::adds_data) {
-            return Verdict::Refuse(BURST);
+            return Decision::Refuse(BURST);
         }
         self.count_in_flight(id, Write::new(growth, of_session, change));
-        Verdict::Admit
+        Decision::Admit
     }
 
     fn predict(&self, request: &Request<KvStore>, store: Option<&KvStore>) -> Option<Change> {

@@ -8,12 +8,13 @@
 //! | 8 | the memory of the data at which the sender's memory or disk is full |
 //! | 1 | 1 if the memory is short, otherwise 0 |
 
-use raft_core::collections::VecMap;
+use std::collections::BTreeMap;
+
 use raft_core::quorum::Tally;
 use raft_core::{Member, Span, Status, Time};
 
 /// The first byte of a message about room.
-pub(in crate::kv::port) const MESSAGE: u8 = b'q';
+pub(in crate::port) const MESSAGE: u8 = b'q';
 /// The interval at which limits are measured, and at which a node without room tells its peers.
 pub(super) const INTERVAL: Span = Span::from_millis(500);
 /// How long a peer counts as full after its message. A few repetitions may be lost or late, but a
@@ -22,17 +23,17 @@ const MESSAGE_LIFETIME: Span = Span(4 * INTERVAL.0);
 
 /// The limit that the data has reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::kv::port) enum Shortage {
+pub(in crate::port) enum Shortage {
     Quota,
     Memory,
     Disk,
 }
 
 impl Shortage {
-    pub(in crate::kv::port) const ALL: [Self; 3] = [Self::Quota, Self::Memory, Self::Disk];
+    pub(in crate::port) const ALL: [Self; 3] = [Self::Quota, Self::Memory, Self::Disk];
 
     /// Returns the error for writes that add data.
-    pub(in crate::kv::port) const fn error(self) -> &'static str {
+    pub(in crate::port) const fn error(self) -> &'static str {
         match self {
             Self::Quota => {
                 "OOM command not allowed when used memory > 'maxmemory'. Delete keys, or raise serve --quota-mib"
@@ -84,7 +85,7 @@ impl Full {
 
 /// The peers without room, each with the time until which its report counts.
 #[derive(Debug, Default)]
-pub(super) struct FullPeers(VecMap<Member, (Full, Time)>);
+pub(super) struct FullPeers(BTreeMap<Member, (Full, Time)>);
 
 impl FullPeers {
     pub(super) fn is_empty(&self) -> bool {

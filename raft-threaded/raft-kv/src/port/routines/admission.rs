@@ -1,20 +1,20 @@
-//! The limit on the memory of the programs of all connections and peers.
+//! The limit on the memory of the routines of all connections and peers.
 //!
-//! The budget for clients only holds back pipelines: each connection may begin one program, and programs outlast their connections.
-//! Forwarded programs count both at the node of their client and at the leader.
+//! The budget for clients only holds back pipelines: each connection may begin one routine, and routines outlast their connections.
+//! Forwarded routines count both at the node of their client and at the leader.
 //! The port extends the limit for as long as the process has enough memory.
 
-/// The memory by which programs may exceed the budget for clients, which ordinary pipelines can fill.
+/// The memory by which routines may exceed the budget for clients, which ordinary pipelines can fill.
 const MARGIN_BYTES: usize = 32 << 20;
-/// The size below which a program has twice that margin, so that large programs do not keep locks from being released.
+/// The size below which a routine has twice that margin, so that large routines do not keep locks from being released.
 const LARGE_BYTES: usize = 16 << 10;
 
 #[derive(Debug, Default)]
 pub(crate) struct Admission {
     budget_bytes: usize,
-    /// The memory beyond the budget that the process had room for. It shrinks with the programs.
+    /// The memory beyond the budget that the process had room for. It shrinks with the routines.
     extension_bytes: usize,
-    /// The memory of the programs without a reply.
+    /// The memory of the routines without a reply.
     bytes: usize,
 }
 
@@ -27,13 +27,13 @@ impl Admission {
         }
     }
 
-    /// Whether a program of this size may begin. The last one may exceed the limit, so none is too large.
+    /// Whether a routine of this size may begin. The last one may exceed the limit, so none is too large.
     pub(super) const fn admits(&self, bytes: usize) -> bool {
         let margins = if bytes < LARGE_BYTES { 2 } else { 1 };
         self.excess_bytes() - self.extension_bytes < margins * MARGIN_BYTES
     }
 
-    /// Returns the memory that programs could take after `extend`, if any would be refused now.
+    /// Returns the memory that routines could take after `extend`, if any would be refused now.
     pub(crate) fn next_limit(&self) -> Option<usize> {
         (!self.admits(LARGE_BYTES)).then(|| self.bytes.saturating_add(2 * MARGIN_BYTES))
     }
@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_extension_keeps_the_margin_of_small_programs_and_ends_with_its_programs() {
+    fn an_extension_keeps_the_margin_of_small_routines_and_ends_with_its_routines() {
         let mut admission = Admission::new(0);
         for _ in 0..2 {
             assert_eq!(admission.next_limit(), None);

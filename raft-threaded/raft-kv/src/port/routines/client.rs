@@ -1,4 +1,4 @@
-//! The programs of one client, and their stage.
+//! The routines of one client, and their stage.
 //!
 //! ```text
 //!          ┌─> Forwarded ─────────────────────┐
@@ -6,9 +6,9 @@
 //!          └─> Ready ─> Running ─> Proposed ──┘
 //! ```
 //!
-//! A stage *claims* the first programs of the client. Results name their [`Claim`], and are ignored if it has ended.
+//! A stage *claims* the first routines of the client. Results name their [`Claim`], and are ignored if it has ended.
 //!
-//! Invariant: a client in the table has a program, except between [`Programs::answer`] and [`Programs::release`].
+//! Invariant: a client in the table has a routine, except between [`Routines::answer`] and [`Routines::release`].
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -16,22 +16,22 @@ use std::sync::Arc;
 use mio::Token;
 use raft_core::{Consistency, Index, Member, Time};
 
-use super::Programs;
+use super::Routines;
 use super::outcome::Outcome;
-use crate::kv::parse::{Program, Reads};
-use crate::kv::port::connection::Slot;
-use crate::kv::port::errors::refusal_of_later_writes;
-use crate::kv::resp::Reply;
+use crate::parse::{Reads, Routine};
+use crate::port::connection::Slot;
+use crate::port::errors::refusal_of_later_writes;
+use crate::resp::Reply;
 
-/// The source of programs that are executed in their order.
+/// The source of routines that are executed in their order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Origin {
-    /// A connection to this node. Its programs are executed even if it is closed, like other writes.
+    /// A connection to this node. Its routines are executed even if it is closed, like other writes.
     Connection(Token),
     Peer(Forwarded),
 }
 
-/// The programs of one message of a peer.
+/// The routines of one message of a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Forwarded {
     pub(super) peer: Member,
@@ -43,18 +43,18 @@ pub(super) struct Forwarded {
     pub(super) takes_types: bool,
 }
 
-/// The programs that can run together.
+/// The routines that can run together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Queue {
     Reads(Work),
     Usual(Work),
-    /// Others changed a key that the last run had read. These programs delay no others.
+    /// Others changed a key that the last run had read. These routines delay no others.
     Contended(Work),
     /// These run one at a time, on another executor.
     Long,
 }
 
-/// The content of a short program. Each has an executor, so that commands never wait for scripts.
+/// The content of a short routine. Each has an executor, so that commands never wait for scripts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Work {
     Commands,
@@ -62,7 +62,7 @@ pub(super) enum Work {
 }
 
 impl Queue {
-    /// Whether a later program of a client can join a job of this queue, for which it has to wait anyway.
+    /// Whether a later routine of a client can join a job of this queue, for which it has to wait anyway.
     pub(super) fn takes(self, later: Self) -> bool {
         match (self, later) {
             (Self::Reads(own), Self::Reads(work))
@@ -82,7 +82,7 @@ pub(super) enum Stage {
     Ready(Queue),
     Running,
     Proposed,
-    /// This leader has the programs.
+    /// This leader has the routines.
     Forwarded(Member),
 }
 
@@ -134,19 +134,19 @@ impl Client {
     }
 }
 
-/// A program of a client.
+/// A routine of a client.
 #[derive(Debug)]
 pub(super) struct Task {
     pub(super) number: u64,
     slot: Slot,
-    pub(super) program: Arc<Program>,
+    pub(super) routine: Arc<Routine>,
     /// The memory that `Admission` has counted.
     pub(super) counted_bytes: usize,
     work: Work,
     /// The consistency, if it only reads.
     pub(super) reads: Option<Reads>,
     pub(super) deadline: Time,
-    /// Whether the state of this node includes all that was acknowledged before the program arrived, or need not.
+    /// Whether the state of this node includes all that was acknowledged before the routine arrived, or need not.
     pub(super) is_fresh: bool,
     /// Whether the next run needs that.
     pub(super) needs_fresh: bool,
@@ -162,7 +162,7 @@ impl Task {
     pub(super) fn new(
         number: u64,
         slot: Slot,
-        program: Program,
+        routine: Routine,
         counted_bytes: usize,
         reads: Option<Reads>,
         deadline: Time,
@@ -170,12 +170,12 @@ impl Task {
         Self {
             number,
             slot,
-            work: if program.has_script() {
+            work: if routine.has_script() {
                 Work::Scripts
             } else {
                 Work::Commands
             },
-            program: Arc::new(program),
+            routine: Arc::new(routine),
             counted_bytes,
             reads,
             deadline,
@@ -200,7 +200,7 @@ impl Task {
         }
     }
 
-    /// Returns the read that has to precede the next run, if any. There is no time to run a long program twice.
+    /// Returns the read that has to precede the next run, if any. There is no time to run a long routine twice.
     pub(super) const fn confirmation(&self) -> Option<Consistency> {
         if self.is_fresh || !(self.needs_fresh || self.is_long) {
             None
@@ -212,7 +212,7 @@ impl Task {
     }
 }
 
-impl Programs {
+impl Routines {
     /// Begins a stage for the first tasks of a client, as long as `takes` accepts them.
     pub(super) fn claim(
         &mut self,
@@ -278,7 +278,7 @@ impl Programs {
         client.has_progressed |= ends_scripts || !matches!(reply, Reply::Error(_));
         match origin {
             Origin::Connection(token) => {
-                self.cache.note_reply(&task.program, &reply);
+                self.cache.note_reply(&task.routine, &reply);
                 self.replies.push((token, task.slot, reply));
             }
             Origin::Peer(_) => {

@@ -1,7 +1,7 @@
-//! Runs programs at the leader, because a follower learns of writes too late to win against them.
+//! Runs routines at the leader, because a follower learns of writes too late to win against them.
 //!
-//! A follower sends the waiting programs of a connection in one message, once, and no others until all are answered. So
-//! they keep their order, and a lost message or answer means `UNKNOWN`. A program that cannot be sent, or that the leader
+//! A follower sends the waiting routines of a connection in one message, once, and no others until all are answered. So
+//! they keep their order, and a lost message or answer means `UNKNOWN`. A routine that cannot be sent, or that the leader
 //! declines, runs at the follower.
 //!
 //! Invariant: a follower passes on a reply only after it has applied the entry, so that its stale reads see the writes.
@@ -9,30 +9,30 @@
 use bytes::Bytes;
 use mio::Token;
 use raft_core::{Member, Span, Time};
+use raft_threaded::front::Peers;
 
 use super::client::{Claim, Forwarded, Origin, Stage, Task};
 use super::message::{self, Content};
 use super::outcome::Outcome;
-use super::{Programs, View};
-use crate::kv::execute::Scripts;
-use crate::kv::parse::{Item, Program, Script};
-use crate::kv::port::connection::Slot;
-use crate::kv::resp::Reply;
-use crate::runtime::front::Peers;
+use super::{Routines, View};
+use crate::execute::Scripts;
+use crate::parse::{Item, Routine, Script};
+use crate::port::connection::Slot;
+use crate::resp::Reply;
 
-/// The maximum size of the programs in a message, and of a reply. Heartbeats wait behind them.
+/// The maximum size of the routines in a message, and of a reply. Heartbeats wait behind them.
 pub(super) const FORWARDED_BYTES_MAX: usize = 1 << 20;
-/// The maximum size of the reply to a long program, for which there may be no time to run again.
+/// The maximum size of the reply to a long routine, for which there may be no time to run again.
 pub(super) const LONG_REPLY_BYTES_MAX: usize = 9 << 20;
-/// The maximum number of programs in a message.
+/// The maximum number of routines in a message.
 const FORWARDED_MAX: usize = 1_024;
 /// The time for which a follower still waits for the answers of a node that no longer leads.
 const FORMER_LEADER_TIME: Span = Span::from_millis(500);
 
 /// Returns the memory that the steps of a transaction take beyond their encoding, in which a key
 /// and its value have only a few bytes of overhead.
-fn decoded_steps_bytes(program: &Program) -> usize {
-    let Program::Batch(batch) = program else {
+fn decoded_steps_bytes(routine: &Routine) -> usize {
+    let Routine::Batch(batch) = routine else {
         return 0;
     };
     let steps = batch.items.iter().filter_map(Item::step);
@@ -40,8 +40,8 @@ fn decoded_steps_bytes(program: &Program) -> usize {
     (keys + batch.watched.0.len()) * size_of::<(Bytes, Bytes)>()
 }
 
-impl Programs {
-    /// Sends the first programs of a client to the leader; returns whether it did.
+impl Routines {
+    /// Sends the first routines of a client to the leader; returns whether it did.
     pub(super) fn forward(
         &mut self,
         origin: Origin,
@@ -50,26 +50,26 @@ impl Programs {
     ) -> bool {
         // A node without room could not apply the entries, or has to refuse those that add data.
         let lacks_room = view.room.is_some_and(|room| room.shortage.is_some());
-        // A node that still joins would get no reply in time. It refuses the program instead.
+        // A node that still joins would get no reply in time. It refuses the routine instead.
         let is_member = view.configuration.contains(view.own);
         let stays = view.leads() || view.is_disk_full || lacks_room || !is_member;
         let (Origin::Connection(token), Some(leader), false) = (origin, view.leader, stays) else {
             return false;
         };
         let deadline = self.clients[&origin].tasks[0].deadline;
-        let mut programs = Vec::new();
+        let mut routines = Vec::new();
         let mut bytes = 0;
         let takes = |task: &Task| {
             let is_own =
-                task.reads.is_some() || matches!(*task.program, Program::Script(Script::Load(_)));
-            if is_own || task.declined_by == Some(leader) || programs.len() == FORWARDED_MAX {
+                task.reads.is_some() || matches!(*task.routine, Routine::Script(Script::Load(_)));
+            if is_own || task.declined_by == Some(leader) || routines.len() == FORWARDED_MAX {
                 return false;
             }
-            let encoded = message::of_program(&task.program).filter(|encoded| {
+            let encoded = message::of_routine(&task.routine).filter(|encoded| {
                 bytes += encoded.bytes();
                 bytes <= FORWARDED_BYTES_MAX
             });
-            encoded.map(|encoded| programs.push(encoded)).is_some()
+            encoded.map(|encoded| routines.push(encoded)).is_some()
         };
         let Claim { number, .. } = self.claim(origin, Stage::Forwarded(leader), takes);
         if let Some(client) = self.clients.get_mut(&origin) {
@@ -77,11 +77,11 @@ impl Programs {
         }
         // The leader's answer needs time for its way.
         let time = deadline - (view.now + self.part_of_timeout(25));
-        let is_any = !programs.is_empty();
+        let is_any = !routines.is_empty();
         let run = Content::Run {
             time,
             takes_types: true,
-            programs,
+            routines,
         };
         is_any && peers.send(leader, &run.encode(token.0 as u64, number))
     }
@@ -95,7 +95,7 @@ impl Programs {
             Content::Run {
                 time,
                 takes_types,
-                programs,
+                routines,
             } => {
                 let origin = Origin::Peer(Forwarded {
                     peer,
@@ -103,7 +103,7 @@ impl Programs {
                     number,
                     takes_types,
                 });
-                return self.receive_programs(origin, programs, now + time.min(self.timeout));
+                return self.receive_routines(origin, routines, now + time.min(self.timeout));
             }
             Content::Answer(place, index, reply) => (place, Some((index, Outcome::decode(reply)))),
             Content::Declined(place) => (place, None),
@@ -130,25 +130,25 @@ impl Programs {
         self.catching_up.insert(origin);
     }
 
-    /// Starts the programs of a peer, or declines all of them.
-    fn receive_programs(&mut self, origin: Origin, encoded: Vec<Reply>, deadline: Time) {
+    /// Starts the routines of a peer, or declines all of them.
+    fn receive_routines(&mut self, origin: Origin, encoded: Vec<Reply>, deadline: Time) {
         let has_scripts = cfg!(feature = "scripts") && self.scripts != Scripts::Off;
         let read = |encoded: Reply| {
             let bytes = encoded.bytes() + encoded.values() * size_of::<Bytes>();
-            let program = message::to_program(encoded, has_scripts)?;
-            Some((bytes + decoded_steps_bytes(&program), program))
+            let routine = message::to_routine(encoded, has_scripts)?;
+            Some((bytes + decoded_steps_bytes(&routine), routine))
         };
-        let programs: Option<Vec<_>> = encoded.into_iter().map(read).collect();
+        let routines: Option<Vec<_>> = encoded.into_iter().map(read).collect();
         // Each follower admits what fits its own memory, which together is more than fits here.
-        let programs = programs.filter(|programs| {
-            let bytes = programs.iter().map(|(bytes, _)| bytes).sum();
+        let routines = routines.filter(|routines| {
+            let bytes = routines.iter().map(|(bytes, _)| bytes).sum();
             self.admission.admits(bytes)
         });
-        let Some(programs) = programs else {
+        let Some(routines) = routines else {
             return self.peer_replies.push((origin, 0, None));
         };
-        for (bytes, program) in programs {
-            self.add(origin, (Slot::default(), program, None), bytes, deadline);
+        for (bytes, routine) in routines {
+            self.add(origin, (Slot::default(), routine, None), bytes, deadline);
         }
     }
 
@@ -179,7 +179,7 @@ impl Programs {
         self.expire_by(due);
     }
 
-    /// Gives back the programs that wait to run, once this node no longer serves their peers.
+    /// Gives back the routines that wait to run, once this node no longer serves their peers.
     pub(super) fn return_waiting(&mut self, view: &View<'_>) {
         if view.leads() && !view.hands_over {
             return;
@@ -194,7 +194,7 @@ impl Programs {
         }
     }
 
-    /// Gives the remaining programs of a peer back to it. None of them had an effect.
+    /// Gives the remaining routines of a peer back to it. None of them had an effect.
     pub(super) fn decline(&mut self, origin: Origin) {
         if let Some(client) = self.clients.remove(&origin) {
             for task in &client.tasks {

@@ -1,19 +1,19 @@
-//! Holds back other writes at the leader, so that a program on a key that they change all the time gets through.
+//! Holds back other writes at the leader, so that a routine on a key that they change all the time gets through.
 //!
-//! A program runs on the applied state, and loses against every write that is already in the log. So after the
-//! transaction of contended programs, writes wait. If it fails, nothing follows it in the log, and the next run succeeds.
+//! A routine runs on the applied state, and loses against every write that is already in the log. So after the
+//! transaction of contended routines, writes wait. If it fails, nothing follows it in the log, and the next run succeeds.
 //! The writes go on behind that run's transaction.
 //!
 //! Invariant: writes keep their order, and wait for [`HOLD_MAX`] at most.
 
 use raft_core::{RequestId, Span, Time};
+use raft_threaded::front::Request;
 
 use super::client::Queue;
-use crate::kv::port::Requests;
-use crate::kv::store::KvStore;
-use crate::runtime::request::Request;
+use crate::port::Requests;
+use crate::store::KvStore;
 
-/// The longest wait. It has to cover one commit, and one short program.
+/// The longest wait. It has to cover one commit, and one short routine.
 const HOLD_MAX: Span = Span::from_millis(200);
 /// The number of waiting writes that ends a hold. One turn submits all of them, and must not delay a heartbeat for long.
 const HELD_MAX: usize = 16_384;
@@ -49,7 +49,7 @@ impl Hold {
         self.until = None;
     }
 
-    /// Takes writes out of the requests of a turn, or returns them, and adds a transaction of contended programs.
+    /// Takes writes out of the requests of a turn, or returns them, and adds a transaction of contended routines.
     pub(super) fn pass(
         &mut self,
         requests: &mut Requests,
@@ -78,7 +78,7 @@ impl Hold {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kv::store::KvCommand;
+    use crate::store::KvCommand;
 
     #[test]
     fn a_flood_of_writes_ends_a_hold() {

@@ -1,6 +1,6 @@
-//! Forms jobs of the programs that are ready, and gives them to the executors.
+//! Forms jobs of the routines that are ready, and gives them to the executors.
 //!
-//! Programs first run on an executor for short ones. One that exceeds its limits begins again on another executor, so
+//! Routines first run on an executor for short ones. One that exceeds its limits begins again on another executor, so
 //! that it delays only its like.
 
 use std::collections::VecDeque;
@@ -10,22 +10,22 @@ use raft_core::{Span, Time};
 
 use super::client::{Claim, Origin, Queue, Stage, Task, Work};
 use super::forward::{FORWARDED_BYTES_MAX, LONG_REPLY_BYTES_MAX};
-use super::{Programs, View};
-use crate::kv::compute::overlay::Rights;
-use crate::kv::execute::{Call, Executor, Job, TimeLimits, declare_keys};
-use crate::kv::parse::{Code, Item, Program, Script};
-use crate::kv::store::excerpt::{Base, Excerpt};
+use super::{Routines, View};
+use crate::compute::overlay::Rights;
+use crate::execute::{Call, Executor, Job, TimeLimits, declare_keys};
+use crate::parse::{Code, Item, Routine, Script};
+use crate::store::excerpt::{Base, Excerpt};
 
-/// The limits of a short program.
+/// The limits of a short routine.
 pub(super) const SHORT: TimeLimits = TimeLimits {
     processor: Span::from_millis(20),
     elapsed: Span::from_millis(250),
 };
-/// The time limit of a long program, unless the request timeout leaves less.
+/// The time limit of a long routine, unless the request timeout leaves less.
 const LONG_TIME_MAX: Span = Span::from_millis(5_000);
-/// The maximum number of programs in a job.
+/// The maximum number of routines in a job.
 const CALLS_MAX: usize = 1_024;
-/// The bounds of the time after which no further program of a job begins.
+/// The bounds of the time after which no further routine of a job begins.
 const JOB_TIME_MIN: Span = Span::from_millis(5);
 const JOB_TIME_MAX: Span = Span::from_millis(50);
 /// The maximum number of declared keys that are copied for a job, and of their bytes. Beyond that, a frozen copy of the
@@ -38,7 +38,7 @@ const SLOW_SCRIPTS_MAX: usize = 8;
 #[derive(Debug)]
 pub(super) struct Lane {
     executor: Executor,
-    /// The content of its short programs; none if it runs long ones.
+    /// The content of its short routines; none if it runs long ones.
     work: Option<Work>,
     running: Option<Running>,
 }
@@ -76,29 +76,29 @@ pub(super) struct SlowScripts(VecDeque<(usize, u32)>);
 
 impl SlowScripts {
     /// Returns the length of a script and a checksum of its start, which is cheap for long texts, too. A mistake is harmless.
-    fn fingerprint(program: &Program) -> Option<(usize, u32)> {
-        // A script that only reads joins other programs as a transaction.
-        if let Program::Batch(batch) = program
-            && let [Item::Program(only)] = &batch.items[..]
+    fn fingerprint(routine: &Routine) -> Option<(usize, u32)> {
+        // A script that only reads joins other routines as a transaction.
+        if let Routine::Batch(batch) = routine
+            && let [Item::Routine(only)] = &batch.items[..]
         {
             return Self::fingerprint(only);
         }
-        let Program::Script(Script::Run {
+        let Routine::Script(Script::Run {
             code: Code::Text(text),
             ..
-        }) = program
+        }) = routine
         else {
             return None;
         };
         Some((text.len(), crc32fast::hash(&text[..text.len().min(1_024)])))
     }
 
-    pub(super) fn contains(&self, program: &Program) -> bool {
-        Self::fingerprint(program).is_some_and(|script| self.0.contains(&script))
+    pub(super) fn contains(&self, routine: &Routine) -> bool {
+        Self::fingerprint(routine).is_some_and(|script| self.0.contains(&script))
     }
 
-    pub(super) fn note(&mut self, program: &Program, is_long: bool) {
-        let script = Self::fingerprint(program);
+    pub(super) fn note(&mut self, routine: &Routine, is_long: bool) {
+        let script = Self::fingerprint(routine);
         self.0.retain(|known| Some(*known) != script);
         if is_long && let Some(script) = script {
             self.0.push_front(script);
@@ -107,13 +107,13 @@ impl SlowScripts {
     }
 }
 
-impl Programs {
-    /// Returns the time limit of a long program. The rest of the timeout is for its first run and its transaction.
+impl Routines {
+    /// Returns the time limit of a long routine. The rest of the timeout is for its first run and its transaction.
     pub(super) fn long_time(&self) -> Span {
         LONG_TIME_MAX.min(Span(self.timeout.0 - self.part_of_timeout(5).0))
     }
 
-    /// Whether programs of a queue wait, run or are proposed.
+    /// Whether routines of a queue wait, run or are proposed.
     pub(super) fn is_in_use(&self, queue: Queue) -> bool {
         let is_running = self.lanes.iter().any(|lane| lane.queue() == Some(queue));
         is_running || self.under_way.contains(queue) || self.first_of(queue).is_some()
@@ -173,7 +173,7 @@ impl Programs {
     fn next_of(&self, queue: Queue) -> Option<(u64, Origin)> {
         self.first_of(queue).filter(|(_, origin)| {
             let task = &self.clients[origin].tasks[0];
-            !self.under_way.blocks(queue, &task.program)
+            !self.under_way.blocks(queue, &task.routine)
         })
     }
 
@@ -197,7 +197,7 @@ impl Programs {
                 let fits = queue.takes(task.queue())
                     && task.confirmation().is_none()
                     && calls.len() < calls_max
-                    && !under_way.blocks(queue, &task.program);
+                    && !under_way.blocks(queue, &task.routine);
                 if fits {
                     calls.push(call(origin, task));
                     deadline = task.deadline;
@@ -238,12 +238,12 @@ impl Programs {
         (job, running)
     }
 
-    /// Returns the time after which no further program of a job begins, so that the first ones get
+    /// Returns the time after which no further routine of a job begins, so that the first ones get
     /// their replies. The others would wait for a commit, so the job may take as long as that.
     fn job_time(&self, queue: Queue) -> Span {
         match queue {
             Queue::Usual(_) => self.commit_time.clamp(JOB_TIME_MIN, JOB_TIME_MAX),
-            // Reads need no commit, and all other writes wait for contended programs.
+            // Reads need no commit, and all other writes wait for contended routines.
             Queue::Reads(_) | Queue::Contended(_) | Queue::Long => JOB_TIME_MIN,
         }
     }
@@ -254,8 +254,8 @@ impl Programs {
             return;
         };
         for task in client.tasks.iter_mut().take(tasks_max) {
-            if matches!(&*task.program, Program::Batch(batch) if !batch.watched.0.is_empty())
-                && let Program::Batch(batch) = Arc::make_mut(&mut task.program)
+            if matches!(&*task.routine, Routine::Batch(batch) if !batch.watched.0.is_empty())
+                && let Routine::Batch(batch) = Arc::make_mut(&mut task.routine)
             {
                 view.store.renew(&mut batch.watched.0);
             }
@@ -265,7 +265,7 @@ impl Programs {
 
 fn call(origin: Origin, task: &Task) -> Call {
     Call {
-        program: Arc::clone(&task.program),
+        routine: Arc::clone(&task.routine),
         rights: Rights {
             is_fresh: task.is_fresh,
             may_write: task.reads.is_none(),
@@ -283,7 +283,7 @@ fn base(calls: &[Call], is_whole: bool, view: &View<'_>) -> Box<dyn Base + Send>
     let mut keys = Vec::new();
     let are_few = !is_whole
         && calls.iter().all(|call| {
-            declare_keys(&call.program, &mut keys);
+            declare_keys(&call.routine, &mut keys);
             keys.len() <= EXCERPT_MAX.0
         });
     if !are_few || keys.iter().map(|key| key.len()).sum::<usize>() > EXCERPT_MAX.1 {

@@ -1,9 +1,9 @@
-//! The messages with which a follower has its programs run at the leader.
+//! The messages with which a follower has its routines run at the leader.
 //!
 //! Each is an array in the encoding of `resp::binary`: the connection's token and the number of the message at the
 //! follower, a kind, and the fields of [`Content`]. Commands travel as their words, so versions need not share types.
 //!
-//! | program | array |
+//! | routine | array |
 //! | --- | --- |
 //! | a command | 0, its words |
 //! | a script, always with its text | 1, the words of `EVAL`, `EVAL_RO` or `SCRIPT LOAD` |
@@ -16,22 +16,22 @@
 
 use raft_core::{Index, Span};
 
-use crate::kv::parse::{Batch, Code, Item, Parsed, Program, Script, table};
-use crate::kv::resp::{Reply, binary};
-use crate::kv::store::{Step, Watched};
+use crate::parse::{Batch, Code, Item, Parsed, Routine, Script, table};
+use crate::resp::{Reply, binary};
+use crate::store::{Step, Watched};
 
 #[derive(Debug)]
 pub(super) enum Content {
-    /// Kind 0: run these programs in their order, within this time.
+    /// Kind 0: run these routines in their order, within this time.
     Run {
         time: Span,
         /// Whether the answers may contain a [`Reply::Typed`].
         takes_types: bool,
-        programs: Vec<Reply>,
+        routines: Vec<Reply>,
     },
-    /// Kind 1: the reply to the program at this place, and an entry that includes its writes.
+    /// Kind 1: the reply to the routine at this place, and an entry that includes its writes.
     Answer(u64, Index, Reply),
-    /// Kind 2: the programs from this place on had no effect, and will have none.
+    /// Kind 2: the routines from this place on had no effect, and will have none.
     Declined(u64),
 }
 
@@ -41,8 +41,8 @@ impl Content {
             Self::Run {
                 time,
                 takes_types,
-                programs,
-            } => ([0, time.0, takes_types.into()], Reply::Array(programs)),
+                routines,
+            } => ([0, time.0, takes_types.into()], Reply::Array(routines)),
             Self::Answer(place, index, reply) => ([1, place, index.0], reply),
             Self::Declined(place) => ([2, place, 0], Reply::Null),
         };
@@ -61,7 +61,7 @@ impl Content {
             0 => Self::Run {
                 time: Span(first),
                 takes_types: second != 0,
-                programs: rest.into_array()?,
+                routines: rest.into_array()?,
             },
             1 => Self::Answer(first, Index(second), rest),
             2 => Self::Declined(first),
@@ -75,11 +75,11 @@ fn tagged(tag: i64, value: Reply) -> Reply {
     Reply::Array(vec![Reply::Integer(tag), value])
 }
 
-/// Returns the form of a program in a message, if it has one.
-pub(super) fn of_program(program: &Program) -> Option<Reply> {
-    Some(match program {
-        Program::Command(words) => tagged(0, Reply::of_words(words)),
-        Program::Script(Script::Run {
+/// Returns the form of a routine in a message, if it has one.
+pub(super) fn of_routine(routine: &Routine) -> Option<Reply> {
+    Some(match routine {
+        Routine::Command(words) => tagged(0, Reply::of_words(words)),
+        Routine::Script(Script::Run {
             code: Code::Text(text),
             keys,
             arguments,
@@ -89,13 +89,13 @@ pub(super) fn of_program(program: &Program) -> Option<Reply> {
             let start = [name.into(), text.clone(), keys.len().to_string().into()];
             tagged(1, Reply::of_words(&[&start[..], keys, arguments].concat()))
         }
-        Program::Script(Script::Load(text)) => tagged(
+        Routine::Script(Script::Load(text)) => tagged(
             1,
             Reply::of_words(&["SCRIPT".into(), "LOAD".into(), text.clone()]),
         ),
-        Program::Batch(batch) => {
+        Routine::Batch(batch) => {
             let items = batch.items.iter().map(|item| match item {
-                Item::Program(program) => of_program(program),
+                Item::Routine(routine) => of_routine(routine),
                 Item::Step(step) => Some(tagged(3, Reply::Bulk(step.encode().into()))),
                 Item::Known(reply) => {
                     let untyped = reply.clone().untyped();
@@ -107,12 +107,12 @@ pub(super) fn of_program(program: &Program) -> Option<Reply> {
             let items = Reply::Array(items.collect::<Option<_>>()?);
             tagged(2, Reply::Array(vec![watched, items]))
         }
-        Program::Script(_) | Program::Computed(_) | Program::Stale(_) => return None,
+        Routine::Script(_) | Routine::Computed(_) | Routine::Stale(_) => return None,
     })
 }
 
-/// Returns the program in a message, unless this node does not know or allow a part of it.
-pub(super) fn to_program(value: Reply, has_scripts: bool) -> Option<Program> {
+/// Returns the routine in a message, unless this node does not know or allow a part of it.
+pub(super) fn to_routine(value: Reply, has_scripts: bool) -> Option<Routine> {
     let [tag, value] = value.into_parts()?;
     if tag != Reply::Integer(2) {
         return to_command(&tag, value, has_scripts);
@@ -123,25 +123,25 @@ pub(super) fn to_program(value: Reply, has_scripts: bool) -> Option<Program> {
         match tag.unsigned()? {
             3 => Step::decode(&value.into_bytes()?).ok().map(Item::Step),
             4 => Some(Item::Known(value)),
-            _ => to_command(&tag, value, has_scripts).map(Item::Program),
+            _ => to_command(&tag, value, has_scripts).map(Item::Routine),
         }
     });
-    Some(Program::Batch(Batch {
+    Some(Routine::Batch(Batch {
         watched: Watched::decode(&watched.into_bytes()?).ok()?,
         items: items.collect::<Option<_>>()?,
         ..Batch::default()
     }))
 }
 
-fn to_command(tag: &Reply, words: Reply, has_scripts: bool) -> Option<Program> {
+fn to_command(tag: &Reply, words: Reply, has_scripts: bool) -> Option<Routine> {
     let words = words.into_words().filter(|words| !words.is_empty())?;
     let parsed = table::parse(&mut words.clone()).ok()?;
     match (tag.unsigned()?, parsed) {
-        (0, Parsed::Read(_) | Parsed::Program(Program::Computed(_))) => {
-            Some(Program::Command(words))
+        (0, Parsed::Read(_) | Parsed::Routine(Routine::Computed(_))) => {
+            Some(Routine::Command(words))
         }
-        (1, Parsed::Program(Program::Script(script))) if script.text().is_some() => {
-            has_scripts.then_some(Program::Script(script))
+        (1, Parsed::Routine(Routine::Script(script))) if script.text().is_some() => {
+            has_scripts.then_some(Routine::Script(script))
         }
         _ => None,
     }

@@ -1,14 +1,14 @@
-//! Optimistic execution of *programs*: scripts, and other commands for which the log has no entry.
+//! Optimistic execution of *routines*: scripts, and other commands for which the log has no entry.
 //!
-//! A program runs on another thread against the state of one node. Its writes are proposed as one transaction, together
-//! with the versions of all keys that it read. If one of them has changed, nothing is executed and the program runs again.
+//! A routine runs on another thread against the state of one node. Its writes are proposed as one transaction, together
+//! with the versions of all keys that it read. If one of them has changed, nothing is executed and the routine runs again.
 //! Without writes, a linearizable read confirms the state first. So only confirmed results leave the node, and replicas
-//! need to know nothing about programs.
+//! need to know nothing about routines.
 //!
-//! Read first: `client`, for the stages of a program. `jobs` runs programs, `results` goes on with what they did,
+//! Read first: `client`, for the stages of a routine. `jobs` runs routines, `results` goes on with what they did,
 //! `forward` sends them to the leader, and `hold` lets them win against plain writes there.
 //!
-//! Invariant: the programs of a connection are executed in their order, and each is answered within the request timeout,
+//! Invariant: the routines of a connection are executed in their order, and each is answered within the request timeout,
 //! counted from its arrival or from the success of the one before it.
 
 mod admission;
@@ -27,13 +27,15 @@ mod under_way;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::sync::Arc;
+use std::task::Waker;
 
 use mio::Token;
 use raft_core::replica::{Replica, RequestError};
 use raft_core::{
     Configuration, Consistency, DiskHealth, Index, Lag, Member, Rejection, RequestId, Span, Time,
 };
+use raft_threaded::ClientError;
+use raft_threaded::front::{Answer, Peers, Request, RequestIds};
 
 use self::admission::Admission;
 use self::client::{Claim, Client, Origin, Queue, Stage, Task, Work};
@@ -45,18 +47,13 @@ use self::under_way::UnderWay;
 use super::Requests;
 use super::connection::Slot;
 use super::errors::{BUSY_BEFORE, refuse};
-use crate::base::inbox::Wakeup;
-use crate::base::random::random;
-use crate::kv::execute::scripts::ScriptCache;
-use crate::kv::execute::{Executor, Room, Scripts};
-use crate::kv::parse::{Item, Program, Reads};
-use crate::kv::resp::Reply;
-use crate::kv::store::{KvCommand, KvQuery, KvReply, KvStore};
-use crate::runtime::front::Peers;
-use crate::runtime::request::{Answer, Request, RequestIds};
-use crate::types::error::ClientError;
+use crate::execute::scripts::ScriptCache;
+use crate::execute::{Executor, Room, Scripts};
+use crate::parse::{Item, Reads, Routine};
+use crate::resp::Reply;
+use crate::store::{KvCommand, KvQuery, KvReply, KvStore};
 
-/// The minimum interval between two searches for programs whose time is over.
+/// The minimum interval between two searches for routines whose time is over.
 const EXPIRY_INTERVAL: Span = Span::from_millis(10);
 
 const SCRIPTS_OFF: &str =
@@ -66,7 +63,7 @@ const BUSY_WAITING: &str =
 const BUSY_MEMORY: &str = "BUSY waiting scripts and computed commands take too much memory (serve --client-memory-mib); this one had no effect: send it again";
 const BUSY_CONTENDED: &str = "BUSY other clients changed a key of this command each time that it was executed; it had no effect: send it again";
 
-/// The state of the replica, as far as programs need it.
+/// The state of the replica, as far as routines need it.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct View<'a> {
     now: Time,
@@ -100,7 +97,7 @@ impl<'a> View<'a> {
             applied: status.last_applied,
             clock: replica.unchecked_machine().clock_at(replica.clock(now)),
             age: replica.staleness(now),
-            lag: replica.why_behind(),
+            lag: replica.diagnostics().why_behind,
             is_wrong: replica.is_wrong(),
             own: status.identity.member,
             leader: status.leader,
@@ -117,7 +114,7 @@ impl<'a> View<'a> {
         self.leader == Some(self.own)
     }
 
-    /// Whether this node runs the programs of a client. A peer gets its own back at a transfer: their
+    /// Whether this node runs the routines of a client. A peer gets its own back at a transfer: their
     /// transaction would wait for the next leader, and this node may stop before it has the result.
     fn serves(&self, origin: Origin) -> bool {
         let Origin::Peer(batch) = origin else {
@@ -132,13 +129,13 @@ impl<'a> View<'a> {
 #[derive(Debug)]
 enum Asked {
     Transaction(Group),
-    /// The confirmation that the state is fresh for programs.
+    /// The confirmation that the state is fresh for routines.
     Fresh(Claim),
 }
 
-/// The programs in progress.
+/// The routines in progress.
 #[derive(Debug, Default)]
-pub(super) struct Programs {
+pub(super) struct Routines {
     scripts: Scripts,
     timeout: Span,
     cache: ScriptCache,
@@ -150,10 +147,10 @@ pub(super) struct Programs {
     unrouted: Vec<Origin>,
     /// The clients that wait to run, by the number of their first task: the oldest runs first.
     ready: BTreeMap<(Queue, u64), Origin>,
-    /// The executors for commands, for short scripts, and for long programs.
+    /// The executors for commands, for short scripts, and for long routines.
     lanes: Vec<Lane>,
     slow: SlowScripts,
-    /// Until when jobs get a copy of the whole store, because a program has used a key that it did not declare.
+    /// Until when jobs get a copy of the whole store, because a routine has used a key that it did not declare.
     whole_until: Time,
     under_way: UnderWay,
     /// The time that the last transaction took, and when one that has just ended was proposed.
@@ -169,39 +166,39 @@ pub(super) struct Programs {
     /// The transactions that were not executed.
     failed: Vec<Group>,
     hold: Hold,
-    /// The leader as of the last turn with programs.
+    /// The leader as of the last turn with routines.
     leader: Option<Member>,
     /// Why the state was behind in that turn, if it was.
     lag: Option<Lag>,
     /// The clients with answers of the leader that wait until this node has applied their entries.
     catching_up: BTreeSet<Origin>,
-    /// No program's time is over before this.
+    /// No routine's time is over before this.
     next_expiry: Option<Time>,
     replies: Vec<(Token, Slot, Reply)>,
     /// The replies among these that are errors of the cluster.
     failures: Vec<(Token, Slot)>,
     /// The error for further writes of the connections that do not know of these failures yet.
     stopped: BTreeMap<Token, &'static str>,
-    /// The answers to peers: the client, the place of the program, and its reply unless this node declines it.
+    /// The answers to peers: the client, the place of the routine, and its reply unless this node declines it.
     peer_replies: Vec<(Origin, u64, Option<Reply>)>,
 }
 
-impl Programs {
+impl Routines {
     pub(super) fn new(scripts: Scripts, timeout: Span, budget_bytes: usize) -> Self {
         Self {
             scripts,
             timeout,
             admission: Admission::new(budget_bytes),
-            last_number: random().map_or(0, |draw| u64::try_from(draw >> 66).unwrap_or(0)),
+            last_number: getrandom::u64().map_or(0, |draw| draw >> 2),
             ..Self::default()
         }
     }
 
-    /// Starts the threads that run programs.
-    pub(super) fn start(&mut self, wakeup: &Arc<Wakeup>) -> io::Result<()> {
+    /// Starts the threads that run routines.
+    pub(super) fn start(&mut self, waker: &Waker) -> io::Result<()> {
         for work in [Some(Work::Commands), Some(Work::Scripts), None] {
             let executor =
-                Executor::start(self.scripts.clone(), work == Some(Work::Scripts), wakeup)?;
+                Executor::start(self.scripts.clone(), work == Some(Work::Scripts), waker)?;
             self.lanes.push(Lane::new(executor, work));
         }
         Ok(())
@@ -212,16 +209,16 @@ impl Programs {
         self.cache.len()
     }
 
-    /// Starts a program that takes `bytes` of memory, for a client that reads with this consistency.
+    /// Starts a routine that takes `bytes` of memory, for a client that reads with this consistency.
     pub(super) fn begin(
         &mut self,
         (token, slot): (Token, Slot),
-        mut program: Program,
+        mut routine: Routine,
         bytes: usize,
         reads: Reads,
         now: Time,
     ) {
-        let may_write = !program.only_reads();
+        let may_write = !routine.only_reads();
         let after_failure = self.stopped.get(&token).copied().filter(|_| may_write);
         let lacks_memory = (!self.admission.admits(bytes)).then_some(BUSY_MEMORY);
         if let Some(error) = after_failure.or(lacks_memory) {
@@ -232,46 +229,46 @@ impl Programs {
             let refusal = Reply::Error(error.to_string());
             return self.replies.push((token, slot, refusal));
         }
-        let is_refused = self.scripts == Scripts::Off && program.has_script();
+        let is_refused = self.scripts == Scripts::Off && routine.has_script();
         let refusal = is_refused.then(|| Reply::Error(SCRIPTS_OFF.to_string()));
-        if let Some(reply) = refusal.or_else(|| self.resolve(&mut program)) {
+        if let Some(reply) = refusal.or_else(|| self.resolve(&mut routine)) {
             return self.replies.push((token, slot, reply));
         }
-        let is_stale = matches!(program, Program::Stale(_));
+        let is_stale = matches!(routine, Routine::Stale(_));
         let reads = if is_stale { Reads::Stale(None) } else { reads };
-        let reads = program.only_reads().then_some(reads);
+        let reads = routine.only_reads().then_some(reads);
         let deadline = now + self.timeout;
         self.add(
             Origin::Connection(token),
-            (slot, program, reads),
+            (slot, routine, reads),
             bytes,
             deadline,
         );
     }
 
-    /// Gives the scripts of a program their texts. Returns the reply if there is nothing to run.
-    fn resolve(&mut self, program: &mut Program) -> Option<Reply> {
-        match program {
-            Program::Script(script) => self.cache.resolve(script),
-            Program::Stale(program) => self.resolve(program),
-            Program::Batch(batch) => {
+    /// Gives the scripts of a routine their texts. Returns the reply if there is nothing to run.
+    fn resolve(&mut self, routine: &mut Routine) -> Option<Reply> {
+        match routine {
+            Routine::Script(script) => self.cache.resolve(script),
+            Routine::Stale(routine) => self.resolve(routine),
+            Routine::Batch(batch) => {
                 for item in &mut batch.items {
-                    if let Item::Program(program) = item
-                        && let Some(reply) = self.resolve(program)
+                    if let Item::Routine(routine) = item
+                        && let Some(reply) = self.resolve(routine)
                     {
                         *item = Item::Known(reply);
                     }
                 }
                 None
             }
-            Program::Computed(_) | Program::Command(_) => None,
+            Routine::Computed(_) | Routine::Command(_) => None,
         }
     }
 
     fn add(
         &mut self,
         origin: Origin,
-        (slot, program, reads): (Slot, Program, Option<Reads>),
+        (slot, routine, reads): (Slot, Routine, Option<Reads>),
         counted_bytes: usize,
         deadline: Time,
     ) {
@@ -279,7 +276,7 @@ impl Programs {
         let task = Task::new(
             self.last_number,
             slot,
-            program,
+            routine,
             counted_bytes,
             reads,
             deadline,
@@ -301,7 +298,7 @@ impl Programs {
             || self.hold.has_work()
     }
 
-    /// Whether no program is in progress, and nothing is left to do for one.
+    /// Whether no routine is in progress, and nothing is left to do for one.
     pub(super) fn is_idle(&self) -> bool {
         self.next_expiry.is_none()
             && self.replies.is_empty()
@@ -317,7 +314,7 @@ impl Programs {
         self.hold.until().is_some()
     }
 
-    /// Returns the writes that wait for a contended program.
+    /// Returns the writes that wait for a contended routine.
     pub(super) const fn held_writes(&mut self) -> &mut Requests {
         &mut self.hold.held
     }
@@ -333,7 +330,7 @@ impl Programs {
         core::mem::take(&mut self.replies)
     }
 
-    /// Adds the requests that programs need next to those of the connections, and holds writes back for them.
+    /// Adds the requests that routines need next to those of the connections, and holds writes back for them.
     pub(super) fn take_requests(
         &mut self,
         ids: &mut RequestIds,
@@ -364,7 +361,7 @@ impl Programs {
         self.hold.pass(requests, contended, now);
     }
 
-    /// Takes the result of a request, or returns it if it belongs to no program.
+    /// Takes the result of a request, or returns it if it belongs to no routine.
     pub(super) fn reply(
         &mut self,
         request: RequestId,
@@ -385,7 +382,7 @@ impl Programs {
         None
     }
 
-    /// Moves programs on as far as they can go with this state of the replica.
+    /// Moves routines on as far as they can go with this state of the replica.
     pub(super) fn settled(&mut self, view: &View<'_>, peers: &mut dyn Peers) {
         self.lag = view.lag;
         self.follow_leader(view);
@@ -421,7 +418,7 @@ impl Programs {
         };
         client.renew(renewed);
         let task = &mut client.tasks[0];
-        task.is_long |= self.slow.contains(&task.program);
+        task.is_long |= self.slow.contains(&task.routine);
         let task = &self.clients[&origin].tasks[0];
         let queue = task.queue();
         let number = task.number;
@@ -436,7 +433,7 @@ impl Programs {
         } else if self.forward(origin, view, peers) {
             // The leader runs it.
         } else if let Some(consistency) = confirmation {
-            // A linearizable read confirms the state for all programs.
+            // A linearizable read confirms the state for all routines.
             let serves = |task: &Task| {
                 consistency == Consistency::Linearizable || task.confirmation() == confirmation
             };
@@ -448,7 +445,7 @@ impl Programs {
         }
     }
 
-    /// Returns the deadline of a program that can begin now. The answer to a peer needs time for its way.
+    /// Returns the deadline of a routine that can begin now. The answer to a peer needs time for its way.
     fn deadline_of(&self, origin: Origin, now: Time) -> Time {
         let way = if let Origin::Peer(_) = origin {
             self.part_of_timeout(25)
@@ -467,7 +464,7 @@ impl Programs {
         self.next_expiry = Some(self.next_expiry.map_or(due, |next| next.min(due)));
     }
 
-    /// Answers the programs whose time is over.
+    /// Answers the routines whose time is over.
     fn expire(&mut self, now: Time) {
         // The replica answers a transaction at the same time, and may know that it had no effect.
         let grace = self.part_of_timeout(100);

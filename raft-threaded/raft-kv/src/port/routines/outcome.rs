@@ -1,4 +1,4 @@
-//! Tells the reply of a program from the cluster's refusal to run it.
+//! Tells the reply of a routine from the cluster's refusal to run it.
 //!
 //! Workers and leaders return both as a [`Reply`], and released leaders send no mark with it. So
 //! the text of an error is the only sign, and only this module reads it.
@@ -7,15 +7,15 @@ use std::sync::LazyLock;
 
 use raft_core::replica::RequestError;
 use raft_core::{EntryId, Quota, Rejection};
+use raft_threaded::ClientError;
 
 use super::{BUSY_CONTENDED, BUSY_WAITING};
-use crate::kv::port::connection::logged_reads::Effect;
-use crate::kv::port::errors::{BEHIND, BUSY_BEFORE, DOWN_BEFORE, FULL_DISK, refusal};
-use crate::kv::port::quota::Shortage;
-use crate::kv::resp::Reply;
-use crate::types::error::ClientError;
+use crate::port::connection::logged_reads::Effect;
+use crate::port::errors::{BEHIND, BUSY_BEFORE, DOWN_BEFORE, FULL_DISK, refusal};
+use crate::port::quota::Shortage;
+use crate::resp::Reply;
 
-/// The usual errors with which a replica refuses the transaction of a program.
+/// The usual errors with which a replica refuses the transaction of a routine.
 static REFUSALS_OF_REPLICA: LazyLock<[String; 12]> = LazyLock::new(|| {
     let causes = [
         Rejection::NoQuorum.into(),
@@ -39,10 +39,10 @@ fn without_index(error: &str) -> &str {
     error.trim_end_matches(|letter: char| letter.is_ascii_digit())
 }
 
-/// The result of a program at a worker or at the leader.
+/// The result of a routine at a worker or at the leader.
 #[derive(Debug, PartialEq)]
 pub(super) enum Outcome {
-    /// The reply of the program, which may be an error of its script.
+    /// The reply of the routine, which may be an error of its script.
     Replied(Reply),
     /// An error of the cluster.
     Refused(Reply),
@@ -58,20 +58,20 @@ impl Outcome {
     }
 }
 
-/// Returns the effect of a program that has failed with this error.
+/// Returns the effect of a routine that has failed with this error.
 pub(crate) fn effect_of_failure(error: &Reply) -> Effect {
     let is_of_kind = |kind| matches!(error, Reply::Error(error) if error.starts_with(kind));
     if is_of_kind("UNKNOWN") {
         Effect::Unknown
     } else if is_of_kind("ERR") {
-        // The program has exceeded a limit, and would do so again.
+        // The routine has exceeded a limit, and would do so again.
         Effect::Done
     } else {
         Effect::None
     }
 }
 
-/// Returns whether an error is one with which a worker or the leader refuses a program.
+/// Returns whether an error is one with which a worker or the leader refuses a routine.
 fn is_refusal(error: &str) -> bool {
     Shortage::ALL.map(Shortage::error).contains(&error)
         || [BUSY_WAITING, BUSY_CONTENDED, BUSY_BEFORE, DOWN_BEFORE].contains(&error)
@@ -85,8 +85,8 @@ fn is_refusal(error: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::fixtures::entry_id;
-    use crate::kv::port::errors::refuse;
+    use crate::fixtures::entry_id;
+    use crate::port::errors::refuse;
 
     fn error(text: &str) -> Reply {
         Reply::Error(text.to_string())

@@ -7,19 +7,18 @@ use std::time::Duration;
 use bytes::Bytes;
 use mio::{Events, Poll};
 use raft_core::replica::{Stale, StateMachine};
+use raft_threaded::front::{Front, TOKEN_MAX};
+use raft_threaded::os::clock;
 
 use super::tests::Network;
 use super::*;
-use crate::base::clock;
-use crate::base::fixtures::{listener, member};
-use crate::base::sizes::sized;
-use crate::kv::port::connection::access::Access;
-use crate::kv::port::tests::{TEST_TIMEOUT, no_status, serve};
-use crate::kv::port::timekeeper::Timekeeper;
-use crate::kv::port::{ClientLimits, RespFront};
-use crate::kv::resp::{read_reply, write_request};
-use crate::net::listener::Listener;
-use crate::runtime::front::{FRONT_TOKENS, Front};
+use crate::fixtures::member;
+use crate::port::connection::access::Access;
+use crate::port::tests::{TEST_TIMEOUT, listen, no_status, serve};
+use crate::port::timekeeper::Timekeeper;
+use crate::port::{ClientLimits, RespFront};
+use crate::resp::{read_reply, write_request};
+use crate::sizes::sized;
 
 /// Kinds of commands that share commits in any order. All use one key, so their order shows.
 const SHARING: &[&str] = &[
@@ -43,7 +42,7 @@ const SHARING: &[&str] = &[
     #[cfg(feature = "scripts")]
     "EVAL_RO return(redis.call('get',KEYS[1])) 1 k",
 ];
-/// Kinds that wait for programs before them, as the manual says.
+/// Kinds that wait for routines before them, as the manual says.
 const WAITING: &[&str] = &["DBSIZE", "KEYS *", "FLUSHALL", "WATCH k;MULTI;INCR k;EXEC"];
 /// The number of times that a pipeline has its pair. A cliff takes at least as many round trips.
 const PAIRS: usize = 12;
@@ -53,7 +52,6 @@ const ROUND_TRIPS_MAX: usize = 5;
 struct Leader {
     front: RespFront,
     poll: Poll,
-    wakeup: Arc<Wakeup>,
     ids: RequestIds,
     store: KvStore,
     applied: u64,
@@ -70,17 +68,16 @@ struct Leader {
 
 impl Leader {
     fn new() -> Self {
-        let (listener, address) = listener();
-        listener.set_nonblocking(true).unwrap();
+        let listener = listen();
+        let address = listener.local_addr().unwrap();
         let limits = ClientLimits::default();
-        let (front, poll, wakeup) = serve(Listener::from(listener), Access::default(), 1, &limits);
+        let (front, poll) = serve(listener, Access::default(), 1, &limits);
         let client = TcpStream::connect(address).unwrap();
         client.set_read_timeout(Some(TEST_TIMEOUT)).unwrap();
         client.set_nodelay(true).unwrap();
         Self {
             front,
             poll,
-            wakeup,
             ids: RequestIds::default(),
             store: KvStore::default(),
             applied: 0,
@@ -92,11 +89,11 @@ impl Leader {
         }
     }
 
-    fn poll(&mut self, patience: Duration) {
+    fn poll(&mut self, timeout: Duration) {
         let mut events = Events::with_capacity(8);
-        self.poll.poll(&mut events, Some(patience)).unwrap();
+        self.poll.poll(&mut events, Some(timeout)).unwrap();
         for event in &events {
-            if event.token().0 >= FRONT_TOKENS {
+            if event.token().0 <= TOKEN_MAX {
                 self.front.on_ready(event, self.poll.registry());
             }
         }
@@ -106,7 +103,6 @@ impl Leader {
     fn requests(&mut self) -> Requests {
         let mut requests = Vec::new();
         loop {
-            self.wakeup.clear();
             let store = Some(&self.store);
             self.front
                 .take_requests(&mut self.ids, store, &no_status, &mut requests);
@@ -126,19 +122,17 @@ impl Leader {
                 room: None,
                 configuration: &Configuration::of_voters([member(1)]),
             };
-            self.front.programs.settled(&view, &mut Network::default());
-            self.front.complete_programs();
+            self.front.routines.settled(&view, &mut Network::default());
+            self.front.complete_routines();
             self.front.flush(self.poll.registry());
             if self.front.has_work() {
                 continue;
             }
-            let lanes = &self.front.programs.lanes;
+            let lanes = &self.front.routines.lanes;
             if lanes.iter().all(|lane| lane.queue().is_none()) {
                 return requests;
             }
-            if self.wakeup.sleep() {
-                self.poll(TEST_TIMEOUT);
-            }
+            self.poll(TEST_TIMEOUT);
         }
     }
 
@@ -191,12 +185,13 @@ impl Leader {
 
     /// Sends commands, and returns their requests up to the first command that has to wait.
     fn requests_for(&mut self, commands: &str) -> Requests {
-        let all_parsed = self.front.commands + commands.split(';').count() as u64;
+        let all_parsed = self.front.intake.commands + commands.split(';').count() as u64;
         self.send(commands);
         let mut requests = self.requests();
-        while self.front.commands < all_parsed
+        while self.front.intake.commands < all_parsed
             && self
                 .front
+                .clients
                 .connections
                 .values()
                 .all(|own| own.held.is_none())
@@ -223,7 +218,7 @@ impl Leader {
     /// Sends commands, and returns their replies and the round trips.
     fn pipeline(&mut self, commands: &str) -> (Vec<Reply>, usize) {
         let count = commands.split(';').count();
-        let all_parsed = self.front.commands + count as u64;
+        let all_parsed = self.front.intake.commands + count as u64;
         self.send(commands);
         let mut round_trips = 0;
         loop {
@@ -231,7 +226,7 @@ impl Leader {
             if !requests.is_empty() {
                 round_trips += 1;
                 self.carry_out(requests);
-            } else if self.front.commands < all_parsed {
+            } else if self.front.intake.commands < all_parsed {
                 self.poll(TEST_TIMEOUT);
             } else {
                 break;
@@ -244,7 +239,7 @@ impl Leader {
 #[test]
 fn each_pair_of_kinds_keeps_its_order_and_shares_its_commits() {
     let mut leader = Leader::new();
-    leader.front.programs.fixed_job_time = Some(clock::span(TEST_TIMEOUT));
+    leader.front.routines.fixed_job_time = Some(Span::from(TEST_TIMEOUT));
     let kinds = [SHARING, WAITING].concat();
     // At the short size, each kind is followed by every fifth one.
     let stride = sized(5, 1);
@@ -397,9 +392,9 @@ fn a_rate_limiter_takes_one_commit_and_a_long_run_of_writes_returns_to_the_log()
     assert!((0..20).any(|_| leader.pipeline(&around).1 <= ROUND_TRIPS_MAX));
 }
 
-/// Reads between programs are part of their transaction, but must not share its fate.
+/// Reads between routines are part of their transaction, but must not share its fate.
 #[test]
-fn reads_between_refused_programs_are_repeated() {
+fn reads_between_refused_routines_are_repeated() {
     let mut leader = Leader::new();
     leader.pipeline("SET k 1");
     let shown = |leader: &mut Leader| {
@@ -438,7 +433,7 @@ fn a_plain_command_on_a_hot_key_causes_no_conflict_and_sees_the_rival() {
 }
 
 #[test]
-fn a_transaction_after_a_program_may_copy_as_much_as_alone() {
+fn a_transaction_after_a_routine_may_copy_as_much_as_alone() {
     let mut leader = Leader::new();
     let large = || KvCommand::MSet(vec![("large".into(), vec![b'x'; 4 << 20].into())]);
     let transaction = format!("MULTI;{};EXEC", ["APPEND large y"; 40].join(";"));
@@ -542,7 +537,7 @@ fn an_idle_connection_can_write_again_and_a_pipeline_only_after_a_while() {
     leader.pipeline("SET k 1;SET k 2");
     // The client never pauses, which must not prolong the refusals.
     while outcomes(&leader.pipeline("SET k 1;SET k 2").0) != "ok ok" {
-        assert!(clock::now() < start + clock::span(TEST_TIMEOUT));
+        assert!(clock::now() < start + Span::from(TEST_TIMEOUT));
     }
     assert!(clock::now() >= start + Span::from_millis(100));
 }
@@ -556,7 +551,7 @@ fn pending_reads_do_not_prolong_the_refusals() {
     let start = clock::now();
     let mut pending = leader.requests_for("GET k");
     loop {
-        assert!(clock::now() < start + clock::span(TEST_TIMEOUT));
+        assert!(clock::now() < start + Span::from(TEST_TIMEOUT));
         let next = leader.requests_for("SET k 2;GET k");
         // Only a write that is not refused waits for the read before it.
         if next.is_empty() {

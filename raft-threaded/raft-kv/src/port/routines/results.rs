@@ -1,29 +1,30 @@
-//! Where `EVAL` and other programs become a log entry: the writes of a job form one transaction.
+//! Where `EVAL` and other routines become a log entry: the writes of a job form one transaction.
 //!
 //! Invariant: a reply leaves the node only after a transaction with the keys that it depends on, or from a fresh state.
 
-use raft_core::collections::set_of;
+use std::collections::BTreeSet;
+
 use raft_core::replica::Stale;
 use raft_core::{Rejection, Span, Time};
+use raft_threaded::ClientError;
+use raft_threaded::front::Answer;
 
 use super::client::{Claim, Origin, Queue, Stage};
 use super::jobs::{Running, SHORT};
 use super::outcome::Outcome;
-use super::{BUSY_WAITING, Programs, View};
-use crate::kv::compute::overlay::Stop;
-use crate::kv::execute::{Finished, Run};
-use crate::kv::parse::{Program, Reads};
-use crate::kv::port::commands::consistency;
-use crate::kv::port::errors::refuse;
-use crate::kv::resp::Reply;
-use crate::kv::store::{KvCommand, KvReply, Watched};
-use crate::runtime::request::Answer;
-use crate::types::error::ClientError;
+use super::{BUSY_WAITING, Routines, View};
+use crate::compute::overlay::Stop;
+use crate::execute::{Finished, Run};
+use crate::parse::{Reads, Routine};
+use crate::port::commands::consistency;
+use crate::port::errors::refuse;
+use crate::resp::Reply;
+use crate::store::{KvCommand, KvReply, Watched};
 
-/// The time after a program has used an undeclared key, in which others probably do so, too.
+/// The time after a routine has used an undeclared key, in which others probably do so, too.
 const WHOLE_TIME: Span = Span::from_millis(1_000);
 
-/// Programs whose writes are proposed together.
+/// Routines whose writes are proposed together.
 #[derive(Debug)]
 pub(super) struct Group {
     number: u64,
@@ -34,7 +35,7 @@ pub(super) struct Group {
     proposed: Time,
 }
 
-impl Programs {
+impl Routines {
     /// Goes on with the result of a job.
     pub(super) fn finished(&mut self, job: Running, finished: Finished, view: &View<'_>) {
         let mut runs = finished.runs.into_iter();
@@ -47,7 +48,7 @@ impl Programs {
             let runs: Vec<Run> = runs.by_ref().take(calls).collect();
             let stop = stop.take_if(|_| runs.len() < calls);
             if self.claimed(claim).is_none() {
-                // The client was told that its program had no effect.
+                // The client was told that its routine had no effect.
                 is_void |= !runs.is_empty();
                 continue;
             }
@@ -74,7 +75,7 @@ impl Programs {
             {
                 // Other arguments, or a busy machine, caused the earlier long run.
                 client.tasks[0].is_long = false;
-                self.slow.note(&client.tasks[0].program, false);
+                self.slow.note(&client.tasks[0].routine, false);
             }
             group.push((claim.origin, runs));
         }
@@ -131,7 +132,7 @@ impl Programs {
             Stop::Oversized => return,
             Stop::Slow if job.queue != Queue::Long => {
                 task.is_long = true;
-                self.slow.note(&task.program, true);
+                self.slow.note(&task.routine, true);
                 return self.route_again(job.queue);
             }
             Stop::Slow if job.limits.elapsed < long_time => BUSY_WAITING.to_string(),
@@ -160,7 +161,7 @@ impl Programs {
         }
     }
 
-    /// Answers programs of a job that wrote nothing. One whose state may be old runs again once that is confirmed, and so
+    /// Answers routines of a job that wrote nothing. One whose state may be old runs again once that is confirmed, and so
     /// do all that follow it.
     fn complete_without_writes(&mut self, origin: Origin, runs: Vec<Run>, age: Option<Span>) {
         for Run { reply, keys, .. } in runs {
@@ -172,8 +173,8 @@ impl Programs {
                 task.needs_fresh = true;
                 return;
             }
-            let reply = match (task.reads, &*task.program) {
-                (Some(Reads::Stale(_)), Program::Stale(_)) => {
+            let reply = match (task.reads, &*task.routine) {
+                (Some(Reads::Stale(_)), Routine::Stale(_)) => {
                     consistency::told(Stale { reply, age })
                 }
                 (Some(Reads::Stale(age_max)), _) => {
@@ -216,14 +217,14 @@ impl Programs {
         }
     }
 
-    /// Takes back the programs of a transaction that was not executed. Those that have read what others changed run
+    /// Takes back the routines of a transaction that was not executed. Those that have read what others changed run
     /// separately from the others.
     pub(super) fn give_back(&mut self, mut group: Group, view: &View<'_>) {
         self.under_way.remove(group.number);
         view.store.renew(&mut group.watched.0);
         let watched = group.watched.0.iter();
         let changed = watched.filter(|(key, version)| view.store.version(key) != *version);
-        let changed = set_of(changed.map(|(key, _)| key));
+        let changed = BTreeSet::from_iter(changed.map(|(key, _)| key));
         for (claim, runs) in &group.runs {
             let Some(client) = self.claimed(*claim) else {
                 continue;
@@ -231,7 +232,7 @@ impl Programs {
             let mut keys = runs.iter().flat_map(|run| &run.keys);
             let is_contended = keys.any(|key| changed.contains(key));
             for (place, task) in client.claimed_tasks().enumerate() {
-                // The entry was applied after the program arrived.
+                // The entry was applied after the routine arrived.
                 task.is_fresh = true;
                 // A follower runs the first one alone, and then offers the others to the leader.
                 task.is_contended = is_contended && (place == 0 || view.leads());

@@ -1,14 +1,14 @@
-//! Programs of several clients at nodes whose log and network the test carries out.
+//! Routines of several clients at nodes whose log and network the test carries out.
 
 use bytes::Bytes;
 use mio::{Events, Poll};
 use raft_core::replica::StateMachine;
 
 use super::*;
-use crate::base::fixtures::{assert_matches, entry_id, member};
-use crate::kv::parse::{Batch, Parsed, table};
-use crate::kv::store::Step;
-use crate::kv::store::tests::set;
+use crate::fixtures::{assert_matches, entry_id, member};
+use crate::parse::{Batch, Parsed, table};
+use crate::store::Step;
+use crate::store::tests::set;
 
 const TIMEOUT: Span = Span::from_millis(5_000);
 const BUDGET_BYTES: usize = 8 << 20;
@@ -35,7 +35,7 @@ impl Peers for Network {
 }
 
 struct Node {
-    programs: Programs,
+    routines: Routines,
     ids: RequestIds,
     store: KvStore,
     applied: u64,
@@ -45,17 +45,16 @@ struct Node {
     now: Time,
     network: Network,
     poll: Poll,
-    wakeup: Arc<Wakeup>,
 }
 
 impl Node {
     fn new(own: u64, leader: u64) -> Self {
         let poll = Poll::new().unwrap();
-        let wakeup = Wakeup::new(poll.registry(), Token(0)).unwrap();
-        let mut programs = Programs::new(Scripts::Thread, TIMEOUT, BUDGET_BYTES);
-        programs.start(&wakeup).unwrap();
+        let waker = crate::port::tests::waker(&poll, Token(0));
+        let mut routines = Routines::new(Scripts::Thread, TIMEOUT, BUDGET_BYTES);
+        routines.start(&waker).unwrap();
         Self {
-            programs,
+            routines,
             ids: RequestIds::default(),
             store: KvStore::default(),
             applied: 0,
@@ -64,11 +63,10 @@ impl Node {
             now: Time(0),
             network: Network::default(),
             poll,
-            wakeup,
         }
     }
 
-    /// A follower whose leader takes no programs.
+    /// A follower whose leader takes no routines.
     fn alone() -> Self {
         let mut node = Self::new(2, 1);
         node.network.is_old = true;
@@ -84,12 +82,12 @@ impl Node {
         let words = text.split(' ').map(|word| word.replace('~', " ").into());
         let mut words: Vec<Bytes> = words.collect();
         let parsed = table::parse(&mut words).unwrap();
-        let Parsed::Program(program) = parsed.with_words(&words, false) else {
-            panic!("{text} is no program");
+        let Parsed::Routine(routine) = parsed.with_words(&words, false) else {
+            panic!("{text} is no routine");
         };
         let from = (Token(client), Slot::default());
-        let bytes = program.bytes();
-        self.programs.begin(from, program, bytes, reads, self.now);
+        let bytes = routine.bytes();
+        self.routines.begin(from, routine, bytes, reads, self.now);
     }
 
     fn apply(&mut self, command: KvCommand) -> KvReply {
@@ -114,22 +112,19 @@ impl Node {
             room: None,
             configuration: &Configuration::of_voters([member(1), member(2)]),
         };
-        self.programs.settled(&view, &mut self.network);
+        self.routines.settled(&view, &mut self.network);
     }
 
-    /// Runs programs until no executor has a job. Returns what goes to the replica, if connections send `requests`.
+    /// Runs routines until no executor has a job. Returns what goes to the replica, if connections send `requests`.
     fn requests_with(&mut self, mut requests: Requests) -> Requests {
         loop {
-            self.wakeup.clear();
             self.settle();
-            let programs = &mut self.programs;
-            if programs.lanes.iter().all(|lane| lane.queue().is_none()) {
-                programs.take_requests(&mut self.ids, &mut requests, self.now);
+            let routines = &mut self.routines;
+            if routines.lanes.iter().all(|lane| lane.queue().is_none()) {
+                routines.take_requests(&mut self.ids, &mut requests, self.now);
                 return requests;
             }
-            if self.wakeup.sleep() {
-                self.poll.poll(&mut Events::with_capacity(1), None).unwrap();
-            }
+            self.poll.poll(&mut Events::with_capacity(1), None).unwrap();
         }
     }
 
@@ -144,7 +139,7 @@ impl Node {
                 (id, Request::Query(_, query)) => (id, self.store.query(&query)),
                 other => panic!("{other:?} is not expected"),
             };
-            self.programs.reply(id, Ok(Answer::Reply(reply)));
+            self.routines.reply(id, Ok(Answer::Reply(reply)));
         }
     }
 
@@ -162,26 +157,26 @@ impl Node {
     fn replies(&mut self) -> Vec<String> {
         let shown = |(token, _, reply): (Token, Slot, Reply)| {
             let mut text = Vec::new();
-            reply.encode(crate::kv::resp::Protocol::Resp2, &mut text);
+            reply.encode(crate::resp::Protocol::Resp2, &mut text);
             let text = String::from_utf8(text).unwrap();
             let word = usize::from(matches!(reply, Reply::Bulk(_)));
             let word = text.split_whitespace().nth(word).unwrap();
             format!("{}: {word:.20}", token.0)
         };
-        let replies = self.programs.take_replies();
+        let replies = self.routines.take_replies();
         replies.into_iter().map(shown).collect()
     }
 
     fn deliver_to(&mut self, other: &mut Self) {
         let from = member(self.nodes.0);
         for message in self.network.sent.drain(..) {
-            other.programs.receive(from, &message, other.now);
+            other.routines.receive(from, &message, other.now);
         }
     }
 }
 
 #[test]
-fn waiting_programs_share_transactions_and_keep_their_order() {
+fn waiting_routines_share_transactions_and_keep_their_order() {
     let mut node = Node::alone();
     node.receive(1, "incrbyfloat n 1");
     let first = node.requests();
@@ -192,11 +187,11 @@ fn waiting_programs_share_transactions_and_keep_their_order() {
     node.carry_out(first);
     let expected = (1..=21).map(|sum| format!("{}: {sum}", sum / 2 + 1));
     assert_eq!(node.finish(), expected.collect::<Vec<_>>());
-    assert!(node.applied < 21 && node.programs.is_idle());
+    assert!(node.applied < 21 && node.routines.is_idle());
 }
 
 #[test]
-fn a_program_is_retried_after_conflicts_without_delaying_others() {
+fn a_routine_is_retried_after_conflicts_without_delaying_others() {
     let mut node = Node::alone();
     node.receive(1, "incrbyfloat contended 1");
     node.receive(2, "incrbyfloat other 1");
@@ -213,14 +208,14 @@ fn a_program_is_retried_after_conflicts_without_delaying_others() {
 
 /// A limiter never completed while other clients wrote its key with plain commands.
 #[test]
-fn at_the_leader_a_program_wins_against_continuous_writes() {
+fn at_the_leader_a_routine_wins_against_continuous_writes() {
     let mut node = Node::new(1, 1);
     node.receive(1, "incrbyfloat hot 0.5");
     // A write precedes each transaction, unless it is held.
     for round in 0..4 {
         let write = (node.ids.next(), Request::Propose(set("hot", round)));
         let requests = node.requests_with(vec![write]);
-        assert_eq!(node.programs.holds_writes(), round == 1);
+        assert_eq!(node.routines.holds_writes(), round == 1);
         node.carry_out(requests);
     }
     assert_eq!(node.replies(), ["1: 1.5"]);
@@ -242,7 +237,7 @@ fn a_result_without_writes_is_confirmed_by_a_read() {
 }
 
 #[test]
-fn every_program_is_answered_within_the_timeout() {
+fn every_routine_is_answered_within_the_timeout() {
     let mut node = Node::alone();
     node.receive(1, "incrbyfloat a 1");
     node.receive(2, "getrange a 0 1");
@@ -251,8 +246,8 @@ fn every_program_is_answered_within_the_timeout() {
     node.now = Time(TIMEOUT.0 * 101 / 100);
     let expected = ["1: -UNKNOWN", "2: -CLUSTERDOWN", "3: -BUSY"];
     assert_eq!(node.finish(), expected);
-    // Late results do not reach later programs.
-    node.programs.take_failures();
+    // Late results do not reach later routines.
+    node.routines.take_failures();
     node.receive(1, "incrbyfloat a 1");
     node.carry_out(lost);
     assert_eq!(node.finish(), ["1: 2"]);
@@ -281,7 +276,7 @@ fn an_error_of_the_cluster_reaches_the_client() {
     let mut node = Node::alone();
     node.receive(1, "incrbyfloat a 1");
     let (id, _) = node.requests()[0];
-    assert!(node.programs.reply(id, Err(ClientError::Stopped)).is_none());
+    assert!(node.routines.reply(id, Err(ClientError::Stopped)).is_none());
     assert_eq!(node.replies(), ["1: -UNKNOWN"]);
 }
 
@@ -299,11 +294,11 @@ fn a_follower_answers_with_the_result_of_the_leader_once_it_has_applied_it() {
     assert!(follower.finish().is_empty());
     follower.applied = leader.applied;
     assert_eq!(follower.finish(), ["1: 6", "1: +OK"]);
-    assert!(follower.programs.is_idle() && leader.programs.is_idle());
+    assert!(follower.routines.is_idle() && leader.routines.is_idle());
 }
 
 #[test]
-fn a_forwarded_program_is_never_sent_again() {
+fn a_forwarded_routine_is_never_sent_again() {
     let mut follower = Node::new(2, 1);
     follower.receive(1, "incrbyfloat n 1");
     follower.finish();
@@ -315,7 +310,7 @@ fn a_forwarded_program_is_never_sent_again() {
 }
 
 #[test]
-fn a_program_that_the_leader_declines_runs_at_the_follower() {
+fn a_routine_that_the_leader_declines_runs_at_the_follower() {
     // It no longer leads, or the reply is too large.
     for leader in [3, 1] {
         let mut leader = Node::new(1, leader);
@@ -335,7 +330,7 @@ fn a_program_that_the_leader_declines_runs_at_the_follower() {
 /// Regression: the leader executed them, and the clients of a node that received its first
 /// snapshot got `UNKNOWN`. The replica of such a node refuses the node's own proposals.
 #[test]
-fn a_node_that_is_no_member_yet_forwards_no_program() {
+fn a_node_that_is_no_member_yet_forwards_no_routine() {
     let mut joining = Node::new(3, 1);
     joining.receive(1, "incrbyfloat n 1");
     assert_eq!(joining.requests().len(), 1);
@@ -344,7 +339,7 @@ fn a_node_that_is_no_member_yet_forwards_no_program() {
 
 /// They ended as unknown, because the leader stopped before the next one had committed them.
 #[test]
-fn a_leader_that_hands_over_returns_the_programs_that_run_or_wait() {
+fn a_leader_that_hands_over_returns_the_routines_that_run_or_wait() {
     let mut leader = Node::new(1, 1);
     let mut follower = Node::new(2, 1);
     for client in [1, 2] {
@@ -360,9 +355,9 @@ fn a_leader_that_hands_over_returns_the_programs_that_run_or_wait() {
     assert_eq!(proposed.len() + follower.finish().len(), 2);
 }
 
-/// The later programs ran at the follower, too, and lost against a hot key until their timeout.
+/// The later routines ran at the follower, too, and lost against a hot key until their timeout.
 #[test]
-fn after_a_conflict_only_the_declined_program_stays_at_the_follower() {
+fn after_a_conflict_only_the_declined_routine_stays_at_the_follower() {
     let mut leader = Node::new(1, 1);
     let mut follower = Node::new(2, 1);
     leader.apply(set("a", "x".repeat(2 << 20)));
@@ -383,7 +378,7 @@ fn after_a_conflict_only_the_declined_program_stays_at_the_follower() {
 }
 
 #[test]
-fn one_conflict_does_not_make_a_follower_commit_its_programs_one_by_one() {
+fn one_conflict_does_not_make_a_follower_commit_its_routines_one_by_one() {
     let mut node = Node::alone();
     (0..50).for_each(|_| node.receive(1, "incrbyfloat n 1"));
     let requests = node.requests();
@@ -411,13 +406,13 @@ fn reply_behind_grown_values(write: KvCommand) -> Reply {
     leader.apply(set("n", 7));
     let get = Step::Read(KvQuery::Get("large".into()));
     let steps = core::iter::repeat_n(get, 9).chain([Step::Write(write)]);
-    let program = Program::Batch(Batch {
+    let routine = Routine::Batch(Batch {
         items: steps.map(Item::Step).collect(),
         ..Batch::default()
     });
     let from = (Token(1), Slot::default());
-    let programs = &mut follower.programs;
-    programs.begin(from, program, 0, Reads::default(), follower.now);
+    let routines = &mut follower.routines;
+    routines.begin(from, routine, 0, Reads::default(), follower.now);
     follower.finish();
     follower.deliver_to(&mut leader);
     let requests = leader.requests();
@@ -428,14 +423,14 @@ fn reply_behind_grown_values(write: KvCommand) -> Reply {
     leader.deliver_to(&mut follower);
     follower.applied = leader.applied;
     follower.requests();
-    let (_, _, reply) = follower.programs.take_replies().remove(0);
+    let (_, _, reply) = follower.routines.take_replies().remove(0);
     reply.into_array().unwrap().pop().unwrap()
 }
 
 #[cfg(feature = "scripts")]
 #[test]
 fn a_long_script_delays_no_others_and_is_repeated_after_a_conflict() {
-    // The script grows until it is too long for a short program on this machine.
+    // The script grows until it is too long for a short routine on this machine.
     let long = (20..30).find_map(|doublings| {
         let mut node = Node::alone();
         let script = format!("for~i=1,2^{doublings}~do~end~return~redis.call('incr','n')");
@@ -478,7 +473,7 @@ fn a_script_on_a_stale_state_is_a_failure_and_its_own_error_is_none() {
     node.receive_with(1, script, Reads::Stale(Some(age_max)));
     node.receive_with(2, script, Reads::Stale(None));
     assert_eq!(node.finish(), ["1: -STALE", "2: -STALE"]);
-    assert_eq!(node.programs.take_failures(), [(Token(1), Slot::default())]);
+    assert_eq!(node.routines.take_failures(), [(Token(1), Slot::default())]);
 }
 
 /// A script of `SCRIPT LOAD` was forgotten after a thousand others.
@@ -492,18 +487,18 @@ fn loaded_scripts_outlast_others_and_invalid_ones_are_not_kept() {
     }
     node.receive(1, "script load invalid");
     node.finish();
-    let digest = crate::kv::lua::sha1(b"return 1");
+    let digest = crate::lua::sha1(b"return 1");
     node.receive(1, &format!("evalsha {} 0", digest.escape_ascii()));
     assert_eq!(node.finish(), ["1: :1"]);
-    assert_eq!(node.programs.scripts(), 1_001);
+    assert_eq!(node.routines.scripts(), 1_001);
 }
 
-/// After one delay of the machine, a program stayed among the long ones, which hold no writes back.
+/// After one delay of the machine, a routine stayed among the long ones, which hold no writes back.
 #[test]
-fn a_program_that_was_long_only_once_wins_against_continuous_writes() {
+fn a_routine_that_was_long_only_once_wins_against_continuous_writes() {
     let mut node = Node::new(1, 1);
     node.receive(1, "incrbyfloat hot 0.5");
-    for client in node.programs.clients.values_mut() {
+    for client in node.routines.clients.values_mut() {
         client.tasks[0].is_long = true;
     }
     for round in 0..6 {
@@ -526,24 +521,24 @@ fn a_follower_goes_on_waiting_for_a_leader_that_returns() {
     assert!(follower.finish().is_empty());
 }
 
-/// Each command of a few bytes made the replica's thread read the whole text. Then this test takes hours.
+/// Each command of a few bytes made the driving thread read the whole text. Then this test takes hours.
 #[cfg(feature = "scripts")]
 #[test]
 fn the_work_for_a_digest_does_not_depend_on_the_length_of_its_script() {
-    use crate::kv::parse::{Batch, Code, Script};
+    use crate::parse::{Batch, Code, Script};
 
-    let program = Program::Script(Script::Run {
+    let routine = Routine::Script(Script::Run {
         code: Code::Text(vec![b'!'; 8 << 20].into()),
         keys: Vec::new(),
         arguments: Vec::new(),
         may_write: true,
     });
     let mut slow = SlowScripts::default();
-    slow.note(&program, true);
-    assert!((0..1_000_000).all(|_| slow.contains(&program)));
-    let failed = vec![Reply::Error(crate::kv::lua::NOT_COMPILED.to_string()); 100_000];
-    let batch = Program::Batch(Batch {
-        items: vec![Item::Program(program); failed.len()],
+    slow.note(&routine, true);
+    assert!((0..1_000_000).all(|_| slow.contains(&routine)));
+    let failed = vec![Reply::Error(crate::lua::NOT_COMPILED.to_string()); 100_000];
+    let batch = Routine::Batch(Batch {
+        items: vec![Item::Routine(routine); failed.len()],
         ..Batch::default()
     });
     ScriptCache::default().note_reply(&batch, &Reply::Array(failed));
@@ -551,14 +546,14 @@ fn the_work_for_a_digest_does_not_depend_on_the_length_of_its_script() {
 
 /// Regression: clients that sent one large script each, or that disconnected, could occupy any amount of memory.
 #[test]
-fn programs_are_refused_while_those_of_all_clients_take_too_much_memory() {
+fn routines_are_refused_while_those_of_all_clients_take_too_much_memory() {
     let mut node = Node::alone();
     let is_admitted = |node: &mut Node, client, bytes| {
-        let program = Program::Command(table::split("incrbyfloat n 1"));
+        let routine = Routine::Command(table::split("incrbyfloat n 1"));
         let from = (Token(client), Slot::default());
-        node.programs
-            .begin(from, program, bytes, Reads::default(), node.now);
-        node.programs.take_failures();
+        node.routines
+            .begin(from, routine, bytes, Reads::default(), node.now);
+        node.routines.take_failures();
         let replies = node.replies();
         assert!(replies.iter().all(|reply| reply.ends_with("-BUSY")));
         replies.is_empty()
@@ -571,10 +566,10 @@ fn programs_are_refused_while_those_of_all_clients_take_too_much_memory() {
         assert_eq!(small.count(), 4_096);
         if times_out {
             node.now = node.now + TIMEOUT;
-            node.programs.expire(node.now);
+            node.routines.expire(node.now);
         }
         assert_eq!(node.finish().len(), 4_136);
-        node.programs.take_failures();
+        node.routines.take_failures();
     }
     node.receive(1, "incrbyfloat n 0");
     assert_eq!(node.finish(), ["1: 8272"]);
@@ -615,7 +610,7 @@ fn scripts_of_a_series_see_the_writes_before_them() {
 
 /// Scripts fell to a fifth of their rate beside writes of other keys, which failed their entries.
 #[test]
-fn writes_of_other_keys_do_not_repeat_a_program() {
+fn writes_of_other_keys_do_not_repeat_a_routine() {
     let mut node = Node::alone();
     node.store.version_agreed(entry_id(1, 1), 3);
     for key in 0..200 {
@@ -628,7 +623,7 @@ fn writes_of_other_keys_do_not_repeat_a_program() {
         let others = (0..5_000).map(|key| (format!("other:{key}").into(), Bytes::new()));
         node.apply(KvCommand::MSet(others.collect()));
         node.carry_out(requests);
-        assert!(node.programs.failed.is_empty());
+        assert!(node.routines.failed.is_empty());
         transactions += 1;
     }
     assert!(transactions > 0);
@@ -697,7 +692,7 @@ fn whatever_a_script_has_read_is_checked_at_its_commit() {
 
 /// Regression: the leader took all that its followers had admitted, and ran out of memory.
 #[test]
-fn the_leader_returns_the_programs_that_exceed_its_own_memory() {
+fn the_leader_returns_the_routines_that_exceed_its_own_memory() {
     let mut leader = Node::new(1, 1);
     let mut follower = Node::new(2, 1);
     follower.receive(1, &format!("msetnx a {}", "x".repeat(1_000_000)));
@@ -706,17 +701,17 @@ fn the_leader_returns_the_programs_that_exceed_its_own_memory() {
     // Both a transfer and a timeout release the memory.
     for hands_over in [true, false, false] {
         for peer in 2..100 {
-            leader.programs.receive(member(peer), &message, leader.now);
+            leader.routines.receive(member(peer), &message, leader.now);
         }
-        assert_eq!(leader.programs.clients.len(), 42);
+        assert_eq!(leader.routines.clients.len(), 42);
         if !hands_over {
             leader.now = leader.now + TIMEOUT;
-            leader.programs.expire(leader.now);
+            leader.routines.expire(leader.now);
         }
         leader.hands_over = hands_over;
         leader.finish();
     }
-    // The first answers are those to the programs that did not fit.
+    // The first answers are those to the routines that did not fit.
     leader.network.sent.truncate(1);
     leader.deliver_to(&mut follower);
     assert_eq!(follower.finish(), ["1: :1"]);
@@ -727,13 +722,13 @@ fn the_leader_returns_the_programs_that_exceed_its_own_memory() {
 #[test]
 fn scripts_are_refused_until_the_program_chooses_where_they_run() {
     let mut node = Node::alone();
-    node.programs.scripts = crate::kv::port::ClientLimits::default().scripts;
+    node.routines.scripts = crate::port::ClientLimits::default().scripts;
     node.receive(1, "eval return~1 0");
     assert_eq!(node.finish(), ["1: -ERR"]);
 }
 
 #[test]
-fn no_waiting_program_overtakes_a_failed_one_here_or_at_the_leader() {
+fn no_waiting_routine_overtakes_a_failed_one_here_or_at_the_leader() {
     let mut leader = Node::new(1, 1);
     let mut follower = Node::new(2, 1);
     // The first one fills its transaction, and the last one does not fit into the same message.
@@ -743,7 +738,7 @@ fn no_waiting_program_overtakes_a_failed_one_here_or_at_the_leader() {
     follower.finish();
     follower.deliver_to(&mut leader);
     let (id, _) = leader.requests()[0];
-    leader.programs.reply(id, Err(Rejection::NoQuorum.into()));
+    leader.routines.reply(id, Err(Rejection::NoQuorum.into()));
     leader.finish();
     leader.deliver_to(&mut follower);
     assert_eq!(follower.finish(), ["1: -CLUSTERDOWN"; 3]);

@@ -1,18 +1,18 @@
-//! The transactions that are proposed and not answered, and the programs that may run meanwhile.
+//! The transactions that are proposed and not answered, and the routines that may run meanwhile.
 //!
-//! A program runs on the applied state, so it would lose against a transaction under way that
+//! A routine runs on the applied state, so it would lose against a transaction under way that
 //! writes one of its keys. It waits instead, and shares the next transaction with all others that
-//! do. A hot key then costs one entry for many programs. Programs with other keys need not wait.
+//! do. A hot key then costs one entry for many routines. Routines with other keys need not wait.
 //!
-//! Invariant: a wrong guess about the keys of a program only makes it run again.
+//! Invariant: a wrong guess about the keys of a routine only makes it run again.
 
 use super::client::Queue;
-use crate::kv::execute::declare_keys;
-use crate::kv::parse::Program;
-use crate::kv::store::Step;
-use crate::kv::store::key_versions::place_of;
+use crate::execute::declare_keys;
+use crate::parse::Routine;
+use crate::store::Step;
+use crate::store::key_versions::place_of;
 
-/// The most transactions of one queue. More would mostly be smaller, and cost more for each program.
+/// The most transactions of one queue. More would mostly be smaller, and cost more for each routine.
 const TRANSACTIONS_MAX: usize = 2;
 
 #[derive(Debug, Default)]
@@ -61,13 +61,13 @@ impl UnderWay {
         matches!(queue, Queue::Usual(_)) && self.of(queue).count() < TRANSACTIONS_MAX
     }
 
-    /// Whether a transaction of a queue writes a key that a program declares.
-    pub(super) fn blocks(&self, queue: Queue, program: &Program) -> bool {
+    /// Whether a transaction of a queue writes a key that a routine declares.
+    pub(super) fn blocks(&self, queue: Queue, routine: &Routine) -> bool {
         if !self.contains(queue) {
             return false;
         }
         let mut keys = Vec::new();
-        declare_keys(program, &mut keys);
+        declare_keys(routine, &mut keys);
         let mut places = keys.into_iter().map(|key| place_of(key));
         places.any(|place| {
             self.of(queue)

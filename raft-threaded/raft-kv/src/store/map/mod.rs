@@ -185,7 +185,7 @@ mod tests {
             let mut shards = Shards::default();
             let mut plain = Plain::new();
             let mut frozen = Vec::new();
-            let length = steps.len().min(crate::base::sizes::sized(6, usize::MAX));
+            let length = steps.len().min(crate::sizes::sized(6, usize::MAX));
             for (hash, step) in steps[..length].repeat(3) {
                 // Concentrate half of the keys in few shards, and repeat many of them.
                 let hash = (if step & 1 == 0 { hash % 8 } else { hash }) >> 1;

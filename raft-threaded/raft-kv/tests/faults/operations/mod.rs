@@ -1,4 +1,4 @@
-//! Procedures of operators that take seconds. The modules of the same names in `raft_kv` have the
+//! Procedures of operators that take seconds. The modules of the same names in `kv` have the
 //! short ones.
 
 mod membership;

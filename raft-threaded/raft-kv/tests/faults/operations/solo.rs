@@ -2,8 +2,8 @@
 
 use crate::support::{Cluster, check, done, refused, set};
 use raft_core::{EntryId, Index, Term};
-use raft_threaded::kv::{KvClient, KvClientOptions};
-use raft_threaded::resp::Reply;
+use raft_kv::resp::Reply;
+use raft_kv::{KvClient, KvClientOptions};
 
 /// After its node failed, the client read and wrote at the next address, in another cluster.
 #[test]

@@ -3,8 +3,8 @@
 use std::thread;
 use std::time::Duration;
 
-use super::disks::{Failing, Refusing};
-use super::links::{Link, Links};
+use crate::disks::{Failing, Refusing};
+use crate::proxies::{Link, Links};
 use crate::support::{Cluster, Node, eventually, order, skip_for_lack_of};
 
 /// A fault of nodes, disks or links, or a change by an operator.

@@ -1,12 +1,10 @@
 //! Fault injection into clusters of real processes. Clients may only notice delays.
 //!
-//! Takes 10 seconds by default, and half an hour with `RAFT_TORTURE_SECONDS=1800 cargo test --release -p raft-threaded
+//! Takes 10 seconds by default, and half an hour with `RAFT_TORTURE_SECONDS=1800 cargo test --release -p raft-kv
 //! --test faults torture:: -- --nocapture`. The history of the clients is checked for linearizability. If the check fails,
 //! the history is saved for `raft-sim check`.
 
-pub(crate) mod disks;
 mod faults;
-pub(crate) mod links;
 mod rolled_back;
 
 use std::fmt::Write;

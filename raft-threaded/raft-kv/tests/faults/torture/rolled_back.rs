@@ -2,8 +2,8 @@
 
 use std::fs;
 
-use super::disks::{Failing, Refusing};
-use super::links::{Link, Links};
+use crate::disks::{Failing, Refusing};
+use crate::proxies::{Link, Links};
 use crate::support::{Cluster, check, copy, eventually, free_port, get, let_lead, set};
 
 /// Makes the first of three nodes the leader, stops the last one, and replaces its data folder by a copy from several
@@ -60,11 +60,14 @@ fn a_rolled_back_follower_is_unready_until_caught_up() {
         eventually("the node to learn what it lacks", || {
             get(port, "/metrics").filter(|(_, metrics)| metrics.contains("\nraft_recovering 1\n"))
         });
-        let (status, why) = get(port, "/ready").unwrap();
-        assert_eq!(status, "HTTP/1.1 503 Service Unavailable", "{why}");
-        // The answer has only the most serious reason, which is the full disk as soon as a write has failed.
+        // The answer has only the most serious reason. That is the replay of the node's own log at first, and the full disk
+        // as soon as a write has failed.
         let reasons = ["the disk lost acknowledged entries", "the disk is full"];
-        assert!(reasons.iter().any(|reason| why.contains(reason)), "{why}");
+        eventually("the probe to name the disk", || {
+            let (status, why) = get(port, "/ready").unwrap();
+            assert_eq!(status, "HTTP/1.1 503 Service Unavailable", "{why}");
+            reasons.into_iter().find(|reason| why.contains(reason))
+        });
         assert_ne!(cluster.nodes[2].status("recovering").unwrap(), "null");
     }
     drop(full);

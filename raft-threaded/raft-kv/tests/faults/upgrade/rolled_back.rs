@@ -6,8 +6,8 @@ use std::fs;
 use std::path::PathBuf;
 
 use super::{HOLD, compare, install, programs};
+use crate::proxies::{Link, Links};
 use crate::support::{Client, Cluster, Value, ask, check, copy, eventually, let_lead, set, shown};
-use crate::torture::links::{Link, Links};
 
 /// Drops everything that node 3 sends.
 fn mute(links: &Links) {

@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 
-pub(crate) use crate::text::read_text;
+pub(crate) use raft_threaded::text::read_text;
 
 const MARK: &[u8] = "\u{feff}".as_bytes();
 

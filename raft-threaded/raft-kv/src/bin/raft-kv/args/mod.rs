@@ -1,7 +1,6 @@
 //! Parsers for values of flags and settings. Each error says what was expected; clap adds what was found.
 
 pub(crate) mod environment;
-pub(crate) mod list;
 pub(crate) mod nodes;
 pub(crate) mod paths;
 
@@ -11,9 +10,7 @@ use std::ops::RangeInclusive;
 use std::str::FromStr;
 
 use raft_core::ClusterId;
-use raft_threaded::{parse_address, parse_listen_address, parse_node_id};
-
-use super::text;
+use raft_threaded::{parse_address, parse_listen_address, parse_node_id, text};
 
 /// Units of time, in milliseconds.
 const TIMES: [(&str, u64); 5] = [

@@ -3,8 +3,7 @@
 use std::path::PathBuf;
 
 use clap::builder::{PathBufValueParser, TypedValueParser};
-
-use crate::text::STANDARD_INPUT;
+use raft_threaded::text::STANDARD_INPUT;
 
 /// Returns a parser for a file to read.
 pub(crate) fn input() -> impl TypedValueParser<Value = PathBuf> {

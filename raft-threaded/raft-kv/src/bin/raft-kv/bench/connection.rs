@@ -7,7 +7,7 @@ use std::thread;
 
 use mio::net::TcpStream;
 use mio::{Interest, Registry, Token};
-use raft_threaded::resp::connect;
+use raft_threaded::net::dial_plain;
 
 use super::replies::Replies;
 use super::requests::Kind;
@@ -166,7 +166,7 @@ impl Connection {
 fn reconnect(server: String) -> Receiver<std::net::TcpStream> {
     let (opened, result) = mpsc::channel();
     let _ = thread::Builder::new().spawn(move || {
-        if let Ok(stream) = connect(&server, CONNECT_TIMEOUT)
+        if let Ok(stream) = dial_plain(&server, CONNECT_TIMEOUT)
             && send_password(&stream).is_ok()
         {
             let _ = opened.send(stream);

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use mio::event::Event;
 use mio::{Events, Poll, Token};
-use raft_threaded::resp::connect;
+use raft_threaded::net::dial_plain;
 
 use super::Arguments;
 use super::connection::{Connection, Sent};
@@ -53,7 +53,7 @@ impl Load {
         let mut found = servers.clone();
         for client in 0..plan.clients {
             let server = client % found.len();
-            let stream = connect(&found[server], CONNECT_TIMEOUT)
+            let stream = dial_plain(&found[server], CONNECT_TIMEOUT)
                 .map_err(|error| no_connection(plan, client, &error))?;
             found[server] = stream.peer_addr()?.to_string();
             send_password(&stream)?;

@@ -21,6 +21,8 @@ use std::fs::File;
 use std::io::{self, IsTerminal, Write};
 use std::path::{Path, PathBuf};
 
+use raft_threaded::{List, list_of};
+
 #[cfg(feature = "etcd")]
 use self::etcd::run as load_etcd;
 use self::load::Load;
@@ -30,7 +32,6 @@ use self::requests::Mix;
 use self::schedule::{End, Schedule};
 use super::args;
 use super::args::environment::variable;
-use super::args::list::{List, list_of};
 use super::failure::Failure;
 #[cfg(not(feature = "etcd"))]
 use super::failure::not_understood;
@@ -192,7 +193,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
 #[cfg(not(feature = "etcd"))]
 fn load_etcd(_: &Arguments, _: Meter) -> meter::Measured {
     Err(not_understood(
-        "--etcd: this raft-kv was built without etcd support; build one with `cargo build --release -p raft-threaded \
+        "--etcd: this raft-kv was built without etcd support; build one with `cargo build --release -p raft-kv \
          --features etcd`, which needs protoc (Debian: protobuf-compiler)",
     ))
 }

@@ -121,7 +121,7 @@ fn digits(mut number: u64) -> [u8; KEY_DIGITS] {
 #[cfg(test)]
 mod tests {
     use bytes::{Bytes, BytesMut};
-    use raft_threaded::resp::{Parser, Request};
+    use raft_kv::resp::{Parser, Request};
 
     use super::*;
 

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use raft_core::replica::SnapshotRefusal;
 use raft_core::wal::{Chunk, SnapshotError};
 use raft_core::{EntryId, Index, NodeId};
-use raft_threaded::kv::{self, KvRestored, KvVerified};
-use raft_threaded::resp::Reply;
+use raft_kv::resp::Reply;
+use raft_kv::{self, KvRestored, KvVerified};
 use raft_threaded::{mark_unfinished, save_backup, save_export, stream_backup, stream_export};
 
 use crate::args::nodes::NodeAddress;
@@ -140,7 +140,7 @@ fn lacks_snapshot(failure: &Failure) -> bool {
 }
 
 fn verify(file: &Path) -> Result<(), Failure> {
-    let KvVerified { last, keys, .. } = kv::verify(file)?;
+    let KvVerified { last, keys, .. } = raft_kv::verify(file)?;
     let file = file.display();
     let keys = counted(usize::try_from(keys)?, "key");
     println!("{file} is intact, and has {keys}: everything up to entry {last}");
@@ -168,7 +168,7 @@ pub(crate) fn restore(arguments: &Restore) -> Result<(), Failure> {
         last,
         expired,
         ..
-    } = kv::restore(file, (NodeId(node.id), &node.address), data)?;
+    } = raft_kv::restore(file, (NodeId(node.id), &node.address), data)?;
     let data = data.display();
     let id = node.id;
     println!("{data} has everything up to entry {last}, in the new cluster {cluster}");

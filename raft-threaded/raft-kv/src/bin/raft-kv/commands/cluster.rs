@@ -1,7 +1,8 @@
 //! Commands that change a running cluster. Any node of the cluster accepts them.
 
+use raft_threaded::{List, list_of};
+
 use crate::args;
-use crate::args::list::{List, list_of};
 use crate::args::nodes::{NodeAddress, NodeAddresses, all, each_once};
 use crate::failure::Failure;
 use crate::request::target::Target;
@@ -137,7 +138,7 @@ impl Target {
         if let Some(expect) = expect.expect {
             words.extend(["EXPECT".to_string(), expect]);
         }
-        let id = text(self.order(&words)?)?;
+        let id = text(self.administer(&words)?)?;
         println!("{done}; the configuration is {id} now");
         Ok(())
     }
@@ -197,7 +198,7 @@ fn change_role(verb: &str, arguments: Nodes, [one, several]: [&str; 2]) -> Resul
 }
 
 pub(crate) fn allow_writes(to: &Target) -> Result<(), Failure> {
-    to.order(&words("RAFT.ALLOWWRITES", None))?;
+    to.administer(&words("RAFT.ALLOWWRITES", None))?;
     println!("writes no longer wait for voters");
     Ok(())
 }
@@ -212,7 +213,7 @@ pub(crate) fn set_address(arguments: Move) -> Result<(), Failure> {
 
 pub(crate) fn transfer(arguments: &Transfer) -> Result<(), Failure> {
     let node = arguments.node.map(|node| node.to_string());
-    arguments.to.order(&words("RAFT.TRANSFER", node))?;
+    arguments.to.administer(&words("RAFT.TRANSFER", node))?;
     match arguments.node {
         Some(node) => println!("leadership transferred to node {node}"),
         None => println!("leadership transferred to another node"),
@@ -221,25 +222,25 @@ pub(crate) fn transfer(arguments: &Transfer) -> Result<(), Failure> {
 }
 
 pub(crate) fn step_down(to: &Target) -> Result<(), Failure> {
-    to.order(&words("RAFT.STEPDOWN", None))?;
+    to.administer(&words("RAFT.STEPDOWN", None))?;
     println!("the leader stepped down");
     Ok(())
 }
 
 pub(crate) fn campaign(to: &Target) -> Result<(), Failure> {
-    to.order(&words("RAFT.CAMPAIGN", None))?;
+    to.administer(&words("RAFT.CAMPAIGN", None))?;
     println!("the node leads");
     Ok(())
 }
 
 pub(crate) fn agree(to: &Target) -> Result<(), Failure> {
-    to.order(&words("RAFT.AGREE", None))?;
+    to.administer(&words("RAFT.AGREE", None))?;
     println!("the cluster uses all features of this version");
     Ok(())
 }
 
 pub(crate) fn snapshot(to: &Target) -> Result<(), Failure> {
-    let id = text(to.order(&words("RAFT.SNAPSHOT", None))?)?;
+    let id = text(to.administer(&words("RAFT.SNAPSHOT", None))?)?;
     println!("the node has a snapshot up to entry {id}");
     Ok(())
 }

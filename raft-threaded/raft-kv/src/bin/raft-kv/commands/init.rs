@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use raft_core::NodeId;
-use raft_threaded::resp::Reply;
+use raft_kv::resp::Reply;
 use raft_threaded::{InitialMember, StartError};
 
 use super::cluster::words;
@@ -66,7 +66,7 @@ fn create_with(target: &Target, nodes: &[NodeAddress]) -> Result<(), Failure> {
             nodes.len()
         )));
     };
-    let answer = target.order(&words("RAFT.INIT", [id.to_string(), address.clone()]))?;
+    let answer = target.administer(&words("RAFT.INIT", [id.to_string(), address.clone()]))?;
     if answer == Reply::Integer(0) {
         println!("the cluster exists, with node {id} at {address}; nothing was changed");
     } else {
@@ -76,23 +76,26 @@ fn create_with(target: &Target, nodes: &[NodeAddress]) -> Result<(), Failure> {
 }
 
 fn create_folders(dir: &Path, nodes: &[NodeAddress]) -> Result<(), Failure> {
-    let seat = |node: &NodeAddress| InitialMember {
+    let member = |node: &NodeAddress| InitialMember {
         node: NodeId(node.id),
         data: dir.join(format!("node-{}", node.id)),
         address: node.address.clone(),
     };
-    let seats: Vec<InitialMember> = nodes.iter().map(seat).collect();
-    let cluster = raft_threaded::init(&seats).map_err(|error| {
+    let members: Vec<InitialMember> = nodes.iter().map(member).collect();
+    let cluster = raft_threaded::init(&members).map_err(|error| {
         if matches!(error, StartError::SameAddress { .. }) {
             not_understood(error.to_string())
         } else {
             error.into()
         }
     })?;
-    println!("cluster {cluster} with {}:", counted(seats.len(), "voter"));
-    for seat in &seats {
-        let data = seat.data.display();
-        println!("  node {}  {}  {data}", seat.node, seat.address);
+    println!(
+        "cluster {cluster} with {}:",
+        counted(members.len(), "voter")
+    );
+    for member in &members {
+        let data = member.data.display();
+        println!("  node {}  {}  {data}", member.node, member.address);
     }
     println!("Create a secret for the nodes and a password for clients:");
     println!("  raft-kv secret secret password");
@@ -104,7 +107,7 @@ fn create_folders(dir: &Path, nodes: &[NodeAddress]) -> Result<(), Failure> {
         );
     }
     println!("Never copy a folder to a second machine: each folder is one voter.");
-    if let [only] = &seats[..] {
+    if let [only] = &members[..] {
         println!("To add a node, start it on an empty folder, then attach it on this machine:");
         let second = only.node.next();
         let address = "HOST:7102";

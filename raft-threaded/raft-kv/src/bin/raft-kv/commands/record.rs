@@ -5,10 +5,9 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use raft_core::record::Archive;
-use raft_threaded::resp::Reply;
-use raft_threaded::{RecordError, collect_history, save_recording};
+use raft_kv::resp::Reply;
+use raft_threaded::{List, RecordError, collect_history, list_of, save_recording};
 
-use crate::args::list::{List, list_of};
 use crate::args::{self, paths};
 use crate::failure::Failure;
 use crate::request::CallError;
@@ -100,9 +99,9 @@ fn save(pieces: &[Bytes], file: &Path, stream: Option<Stream>) -> Result<(), Fai
 
 /// Returns the recording of a node, and its attachments.
 fn ask(target: &Target) -> Result<Vec<Bytes>, Failure> {
-    let mut all = pieces(target.order(&["RAFT.RECORD".to_string()])?)?;
+    let mut all = pieces(target.administer(&["RAFT.RECORD".to_string()])?)?;
     for number in 0_usize.. {
-        let more = target.order(&["RAFT.HISTORY".to_string(), number.to_string()]);
+        let more = target.administer(&["RAFT.HISTORY".to_string(), number.to_string()]);
         match more.and_then(|reply| Ok(pieces(reply)?)) {
             Ok(more) if more.is_empty() => break,
             Ok(more) => all.extend(more),

@@ -3,8 +3,9 @@
 use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
+use raft_threaded::os::private_files;
+
 use crate::failure::Failure;
-use crate::private;
 use crate::stream::{as_file, is_standard_output};
 
 #[derive(Debug, clap::Args)]
@@ -51,7 +52,7 @@ fn create(path: &Path) -> io::Result<()> {
     if is_standard_output(path) {
         return as_file(io::stdout())?.write_all(line.as_bytes());
     }
-    let mut file = private::options().create_new(true).open(path)?;
+    let mut file = private_files::options().create_new(true).open(path)?;
     file.write_all(line.as_bytes())?;
     file.sync_all()
 }

@@ -120,7 +120,7 @@ fn online_solo(arguments: &Solo) -> Result<SoloOutcome, Failure> {
     let expect = expect.flat_map(|expect| ["EXPECT".to_string(), expect.to_string()]);
     let mut words = words("RAFT.SOLO", expect);
     words.extend(arguments.force.then(|| "FORCE".to_string()));
-    let answer = arguments.target.to.order(&words)?;
+    let answer = arguments.target.to.administer(&words)?;
     // In RESP2 a map is an array of alternating names and values.
     match number_at(&answer, 1).zip(number_at(&answer, 3)) {
         Some((committed, last)) => Ok(SoloOutcome { committed, last }),
@@ -135,7 +135,10 @@ pub(crate) fn reset(arguments: &Reset) -> Result<(), Failure> {
         println!("node {node} is empty now; start it with `raft-kv serve` and attach it");
     } else {
         let force = arguments.force.then(|| "FORCE".to_string());
-        arguments.target.to.order(&words("RAFT.RESET", force))?;
+        arguments
+            .target
+            .to
+            .administer(&words("RAFT.RESET", force))?;
         // The node restarts, and `attach` needs its answer.
         arguments.target.to.wait_for_standing("waiting")?;
         println!("the node is empty now, and waits to be attached");

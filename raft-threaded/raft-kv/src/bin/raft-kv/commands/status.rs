@@ -1,8 +1,8 @@
 //! `raft-kv status`: shows the status of a node.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
-use raft_core::collections::VecMap;
 use serde_json::Value;
 
 use crate::args;
@@ -101,11 +101,12 @@ pub(super) fn seconds_since_1970() -> u64 {
 pub(super) fn different_versions<'a>(
     statuses: impl IntoIterator<Item = &'a Value>,
 ) -> Option<String> {
-    let mut nodes = VecMap::<&str, Vec<String>>::new();
+    let mut nodes = BTreeMap::<&str, Vec<String>>::new();
     for status in statuses {
         let version = status["version"].as_str().unwrap_or("an earlier one");
         nodes
-            .get_or_default(version)
+            .entry(version)
+            .or_default()
             .push(format!("node {}", status["id"]));
     }
     let places = nodes

@@ -1,15 +1,15 @@
 //! `raft-kv top`: shows the status of all nodes, again and again.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::io::{self, IsTerminal, Write as _};
 use std::time::{Duration, Instant};
 
-use raft_core::collections::{VecMap, set_of};
+use raft_threaded::{List, list_of};
 use serde_json::Value;
 
 use super::status::{different_versions, disk_state, size};
 use crate::args;
-use crate::args::list::{List, list_of};
 use crate::clock::{now, sleep};
 use crate::failure::{Failure, note_output};
 use crate::request::ask_status;
@@ -137,7 +137,7 @@ fn table(nodes: &[String], samples: &[Sample], before: Option<(Duration, &[Sampl
     }
     let differences = samples.iter().flatten();
     let differences = differences.filter_map(|status| status["divergence"]["text"].as_str());
-    for difference in set_of(differences) {
+    for difference in BTreeSet::from_iter(differences) {
         text.push_str(difference);
         text.push('\n');
     }
@@ -152,13 +152,13 @@ fn is_learner(status: &Value) -> bool {
 /// Returns a warning if the nodes belong to several clusters, for example because `init` was run for a node that had lost
 /// its disk; empty otherwise.
 fn cluster_warning(nodes: &[String], samples: &[Sample]) -> String {
-    let mut clusters: VecMap<&str, Vec<&str>> = VecMap::new();
+    let mut clusters: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for (node, sample) in nodes.iter().zip(samples) {
         if let Ok(status) = sample
             && status["standing"] == "member"
             && let Some(cluster) = status["cluster_id"].as_str()
         {
-            clusters.get_or_default(cluster).push(node);
+            clusters.entry(cluster).or_default().push(node);
         }
     }
     if clusters.len() < 2 {

@@ -3,12 +3,12 @@
 use std::path::{Path, PathBuf};
 
 use raft_core::PeerList;
-use raft_threaded::kv::{Access, Password, PasswordError};
-use raft_threaded::{Secret, SecretError, SecretRound, TlsOptions};
+use raft_kv::Access;
+use raft_threaded::text::STANDARD_INPUT;
+use raft_threaded::{Password, PasswordError, Secret, SecretError, SecretRound, TlsOptions};
 
 use super::settings::{Round, Settings, unreadable};
 use crate::failure::{Failure, not_understood};
-use crate::text::STANDARD_INPUT;
 
 impl Settings {
     /// Refuses standard input for several files: each line of a key would become a password.

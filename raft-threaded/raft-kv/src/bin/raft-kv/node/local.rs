@@ -8,6 +8,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, RecvTimeoutError};
+use raft_threaded::os::private_files;
 use rustix::process::{Pid, Signal, kill_process};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
@@ -16,7 +17,6 @@ use super::local_layout::{Layout, NODES_MAX, PORT_MAX, agree, make, read_layout,
 use crate::args::{self, counted, paths};
 use crate::clock::sleep;
 use crate::failure::Failure;
-use crate::private;
 use crate::request::ask_status;
 
 /// Arguments of `local`.
@@ -77,7 +77,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
         leader: None,
     };
     for id in 1..=layout.all() {
-        if let Some(warning) = private::warning(&Layout::data(dir, id)) {
+        if let Some(warning) = private_files::warning(&Layout::data(dir, id)) {
             eprintln!("warning: {warning}");
         }
         let child = Some(cluster.start(id)?);
@@ -159,7 +159,10 @@ impl Cluster {
 
     fn start(&self, node: u16) -> Result<Child, Failure> {
         let file = self.log(node);
-        let log = private::options().create(true).append(true).open(&file);
+        let log = private_files::options()
+            .create(true)
+            .append(true)
+            .open(&file);
         let log = log.map_err(|error| format!("cannot write {}: {error}", file.display()))?;
         let child = Command::new(std::env::current_exe()?)
             .args(self.words(node))

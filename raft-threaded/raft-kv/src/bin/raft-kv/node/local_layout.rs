@@ -5,13 +5,13 @@ use std::path::{Path, PathBuf};
 
 use raft_core::NodeId;
 use raft_threaded::InitialMember;
+use raft_threaded::os::private_files;
 use serde::{Deserialize, Serialize};
 
 use super::super::failure::{Failure, not_understood};
 use super::local::Arguments;
 use crate::args::counted;
 use crate::args::environment::read_text;
-use crate::private;
 
 /// The number of nodes and their ports. They are fixed once the cluster exists, because its configuration holds the
 /// addresses.
@@ -102,22 +102,23 @@ pub(super) fn wanted(arguments: &Arguments) -> Result<Layout, Failure> {
 
 /// Creates the data folders of a new cluster.
 pub(super) fn make(dir: &Path, layout: Layout) -> Result<(), Failure> {
-    let seat = |node: u16| InitialMember {
+    let member = |node: u16| InitialMember {
         node: NodeId(node.into()),
         data: Layout::data(dir, node),
         address: format!("127.0.0.1:{}", layout.peer_port(node)),
     };
-    let seats: Vec<InitialMember> = (1..=layout.nodes).map(seat).collect();
+    let members: Vec<InitialMember> = (1..=layout.nodes).map(member).collect();
     // Node folders without a layout come from an interrupted first start, not from a complete cluster.
-    if let Some(seat) = seats.iter().find(|seat| seat.data.exists()) {
+    if let Some(member) = members.iter().find(|member| member.data.exists()) {
         return Err(format!(
             "{} exists, but no {LAYOUT_NAME} beside it: not a folder of `raft-kv local`, or its \
              first start was cut short; give another --dir, or remove it if nothing in it is needed",
-            seat.data.display()
+            member.data.display()
         )
         .into());
     }
-    raft_threaded::init(&seats)?;
-    private::create(&dir.join(LAYOUT_NAME))?.write_all(toml::to_string(&layout)?.as_bytes())?;
+    raft_threaded::init(&members)?;
+    private_files::create(&dir.join(LAYOUT_NAME))?
+        .write_all(toml::to_string(&layout)?.as_bytes())?;
     Ok(())
 }

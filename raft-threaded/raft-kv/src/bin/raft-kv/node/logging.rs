@@ -4,13 +4,13 @@ use std::io::{self, IsTerminal};
 use std::sync::Mutex;
 
 use raft_threaded::split_list;
+use raft_threaded::text::trimmed;
 use tracing_appender::non_blocking::{NonBlockingBuilder, WorkerGuard};
 use tracing_subscriber::filter::{Directive, EnvFilter};
 
 use super::serve::locked;
 use super::settings::LogFormat;
 use crate::failure::{Failure, not_understood};
-use crate::text::trimmed;
 
 /// The maximum number of lines that wait to be written; further lines are dropped.
 const WAITING_MAX: usize = 10_000;
@@ -19,7 +19,6 @@ const WAITING_MAX: usize = 10_000;
 static WRITING: Mutex<Option<WorkerGuard>> = Mutex::new(None);
 
 /// Writes all pending lines when it is dropped, unless the reader of standard error blocks.
-#[must_use]
 pub(crate) struct Log;
 
 impl Drop for Log {
@@ -73,7 +72,7 @@ fn read(filter: &str) -> Result<String, String> {
         .map(|part| read_part(part))
         .collect();
     if !parts.is_empty() && parts.iter().all(|part| is_unknown_word(part)) {
-        let expected = "error, warn, info or debug, or a filter such as raft_threaded=debug";
+        let expected = "error, warn, info or debug, or a filter such as raft=debug";
         return Err(format!("expected {expected}, found {}", trimmed(filter)));
     }
     Ok(parts.join(","))

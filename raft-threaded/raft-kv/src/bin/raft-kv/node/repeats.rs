@@ -9,10 +9,10 @@ use std::path::PathBuf;
 
 use clap::{ArgAction, ArgMatches, Args as _};
 use raft_core::NodeId;
+use raft_threaded::List;
 
 use super::serve::Arguments;
 use super::settings::Round;
-use crate::args::list::List;
 use crate::failure::{Failure, not_understood};
 
 /// A node of `--peers`, and its address.

@@ -9,10 +9,10 @@ use std::thread;
 use std::time::Duration;
 
 use raft_core::{ClusterId, HaltReason, NodeId, PeerList};
-use raft_threaded::kv::{KvOptions, KvServer, Password};
+use raft_kv::{KvOptions, KvServer};
 use raft_threaded::{
-    ClientError, ServerOptions, ServerStatus, StartError, StopError, identity_of, init_if_empty,
-    init_joiner, serve_metrics_with_reads,
+    ClientError, Password, ServerOptions, ServerStatus, StartError, StopError, identity_of,
+    init_if_empty, init_joiner, serve_metrics_with_reads,
 };
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;

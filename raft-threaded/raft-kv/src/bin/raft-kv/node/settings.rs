@@ -6,13 +6,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use raft_core::{NodeId, Options, OptionsError, PeerList, Span};
-use raft_threaded::kv::{ClientLimits, Scripts};
-use raft_threaded::parse_nodes;
+use raft_kv::{ClientLimits, Scripts};
+use raft_threaded::{List, parse_nodes};
 use serde::Deserialize;
 
 use super::repeats::{Peer, add_peers};
 use crate::args::environment::read_text;
-use crate::args::list::List;
 use crate::args::nodes::each_once;
 use crate::args::{self, paths};
 use crate::failure::{Failure, not_understood};
@@ -205,7 +204,7 @@ pub(super) struct Settings {
     #[arg(long, value_name = "FILE", value_parser = paths::input())]
     #[serde(alias = "tls-key")]
     pub(super) tls_key: Option<PathBuf>,
-    /// The log level: error, warn, info or debug, or a filter such as raft_threaded=debug.
+    /// The log level: error, warn, info or debug, or a filter such as raft=debug.
     /// May be repeated [default: info].
     #[arg(long, value_name = "FILTER")]
     #[serde(deserialize_with = "written::texts")]

@@ -9,7 +9,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use raft_threaded::resp::{Link, Reply, ReplyError, read_reply, write_request};
+use raft_kv::resp::{Link, Reply, ReplyError, read_reply, write_request};
 
 use self::error_text::for_people;
 use super::args::environment::variable;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use clap::builder::TypedValueParser as _;
-use raft_threaded::resp::{Link, Reply};
+use raft_kv::resp::{Link, Reply};
 use serde_json::Value;
 
 use super::error_text::verb;
@@ -48,7 +48,7 @@ impl Target {
     }
 
     /// Sends a request and waits for its outcome.
-    pub(crate) fn order(&self, words: &[String]) -> Result<Reply, Failure> {
+    pub(crate) fn administer(&self, words: &[String]) -> Result<Reply, Failure> {
         let to = &self.to;
         let unknown = |error: String| OutcomeUnknown {
             verb: verb(&words[0]),

@@ -3,13 +3,14 @@
 mod warnings;
 
 use raft_core::codec::UPGRADE_ADVICE;
+use raft_core::quorum::failures_tolerated;
+use raft_threaded::{List, list_of};
 use serde_json::Value;
 
 use super::status::{different_versions, shown};
-use crate::args::list::{List, list_of};
+use crate::args;
 use crate::failure::Failure;
 use crate::request::{STATUS_TIMEOUT, ask_status, call, confirming_read};
-use crate::{args, tolerance};
 
 /// Arguments of `check`.
 #[derive(Debug, clap::Args)]
@@ -167,6 +168,6 @@ fn is_next_failure_fatal(statuses: &[Value], links: &[BrokenLink]) -> bool {
         .flatten();
     let voters: Vec<u64> = voters.filter_map(Value::as_u64).collect();
     let is_broken = |from, to| links.iter().any(|link| link.from == from && link.to == to);
-    let with_all_links = tolerance::failures_tolerated(voters.len(), &voters, |_, _| false);
-    with_all_links > 0 && tolerance::failures_tolerated(voters.len(), &voters, is_broken) == 0
+    let with_all_links = failures_tolerated(voters.len(), &voters, |_, _| false);
+    with_all_links > 0 && failures_tolerated(voters.len(), &voters, is_broken) == 0
 }

@@ -1,1 +1,0 @@
-../../../raft-threaded/tests/support/needs.rs

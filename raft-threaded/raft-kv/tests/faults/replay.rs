@@ -1,0 +1,1 @@
+../../../tests/faults/replay.rs

@@ -1,0 +1,1 @@
+../../../tests/released/command_lines.rs

@@ -1,0 +1,1 @@
+../../../tests/released/hosts.rs

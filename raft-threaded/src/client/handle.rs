@@ -1,0 +1,35 @@
+//! What the clients of a replica share.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+use raft_core::replica::StateMachine;
+
+use crate::client::feed::Feed;
+use crate::ports::Counts;
+use crate::runtime::group::calls::CallOutlet;
+use crate::runtime::main_loop::shared::SharedThread;
+
+/// The client's side of a server.
+pub(crate) struct ServerHandle<S: StateMachine> {
+    pub(crate) calls: CallOutlet<S>,
+    /// The thread whose servers clients can drive, if any.
+    pub(crate) shared: Option<Arc<SharedThread>>,
+    /// Counters of the ports for clients in other processes.
+    pub(crate) counts: Arc<Counts>,
+    pub(crate) feed: Arc<Feed>,
+    /// Whether the server has a list of peers, so that it can get a cluster without a call.
+    pub(crate) has_peer_list: Arc<AtomicBool>,
+}
+
+impl<S: StateMachine> Clone for ServerHandle<S> {
+    fn clone(&self) -> Self {
+        Self {
+            calls: self.calls.clone(),
+            shared: self.shared.clone(),
+            counts: Arc::clone(&self.counts),
+            feed: Arc::clone(&self.feed),
+            has_peer_list: Arc::clone(&self.has_peer_list),
+        }
+    }
+}

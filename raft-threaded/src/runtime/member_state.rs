@@ -1,0 +1,35 @@
+//! Whether a node is a member of its cluster, in the terms of a server.
+
+use raft_core::replica::MembershipState;
+use raft_core::{EntryId, Span, Status, Time};
+
+use crate::error::ClientError;
+
+/// The silence of the leader after which an attachment counts as abandoned.
+pub(crate) const ABANDONED_AFTER: Span = Span::from_millis(120_000);
+
+/// Returns the name shown in the status.
+pub(crate) fn name(status: &Status<'_>, now: Time) -> &'static str {
+    match MembershipState::of(status, now, ABANDONED_AFTER) {
+        MembershipState::Member => "member",
+        MembershipState::Waiting => "waiting",
+        MembershipState::Joining => "joining",
+        MembershipState::Outside | MembershipState::RemovedBy(_) => "removed",
+    }
+}
+
+/// Returns the error that requests get because the node is no member, or `None` if it is one.
+#[must_use]
+pub fn refusal(status: &Status<'_>, now: Time) -> Option<ClientError> {
+    let node = status.identity.member.node;
+    match MembershipState::of(status, now, ABANDONED_AFTER) {
+        MembershipState::Member => None,
+        MembershipState::Waiting => Some(ClientError::NoCluster { node }),
+        MembershipState::Joining | MembershipState::Outside => {
+            Some(ClientError::NotAMember { node })
+        }
+        MembershipState::RemovedBy(EntryId { index, .. }) => {
+            Some(ClientError::Removed { node, index })
+        }
+    }
+}
