@@ -30,7 +30,7 @@ CONDITIONS = {
 FEATURES = {
     "described": r"raft_core::replica::(Described|Migrating|Simple|SimpleMachine)\b",
     "processors": r"raft_core::replica::(Processor\w+|Call|EnqueueError|Failure|ReplyError)\b",
-    "metrics": r"raft_threaded::(\w+::)?serve_metrics",
+    "metrics": r"raft_threaded::\w+::(register_)?metrics",
     "scripts": r"raft_kv::run_script_worker\b",
     "tls": r"raft_threaded::(TlsOptions|\w+::tls)",
 }

@@ -119,8 +119,12 @@ pub enum RestoreError {
         /// The last entry of the log.
         last: EntryId,
     },
-    /// The client sessions in the state machine's own store do not decode.
-    #[error("the client sessions in the state machine's store ({bytes} bytes) do not decode")]
+    /// The client sessions in the state machine's own store do not decode, or their records are not
+    /// those of its last entry.
+    #[error(
+        "the client sessions in the state machine's store ({bytes} bytes) do not decode; `durable` \
+         and `stored_sessions` have to return what was stored together"
+    )]
     Sessions {
         /// The size of the stored sessions.
         bytes: u64,

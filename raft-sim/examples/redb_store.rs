@@ -15,7 +15,9 @@ use redb::{
 };
 
 const BALANCES: TableDefinition<'_, u64, u64> = TableDefinition::new("balances");
-/// The term and the index of the last applied entry, and the replica's sessions.
+/// The record of each client session.
+const SESSIONS: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("sessions");
+/// The term and the index of the last applied entry, and the replica's own data.
 const APPLIED: TableDefinition<'_, (), (u64, u64, &[u8])> = TableDefinition::new("applied");
 /// The entries between two commits. After a power failure, the later ones are applied again from the log.
 const COMMIT_EVERY: u64 = 16;
@@ -73,6 +75,8 @@ impl StorageBackend for SimulatedFile {
 struct Accounts {
     balances: BTreeMap<u64, u64>,
     store: Option<(Database, Durable)>,
+    /// The records of sessions that the next commit sets or deletes.
+    changed_sessions: BTreeMap<u64, Option<Vec<u8>>>,
 }
 
 impl Accounts {
@@ -98,20 +102,42 @@ impl Accounts {
         Ok(Self {
             balances,
             store: Some((database, durable)),
+            changed_sessions: BTreeMap::new(),
         })
     }
 }
 
-/// Stores the balances together with their entry. With two transactions, the simulation fails.
+fn read_sessions(database: &Database) -> Result<Vec<(u64, Vec<u8>)>, redb::Error> {
+    let stored = database.begin_read()?;
+    let mut records = Vec::new();
+    if stored.list_tables()?.next().is_some() {
+        for row in stored.open_table(SESSIONS)?.iter()? {
+            let (key, record) = row?;
+            records.push((key.value(), record.value().to_vec()));
+        }
+    }
+    Ok(records)
+}
+
+/// Stores the balances and the sessions together with their entry. With two transactions, the simulation fails.
 fn commit(
     database: &Database,
     balances: &BTreeMap<u64, u64>,
+    changed_sessions: BTreeMap<u64, Option<Vec<u8>>>,
     durable: &Durable,
 ) -> Result<(), redb::Error> {
     let transaction = database.begin_write()?;
     let mut table = transaction.open_table(BALANCES)?;
     for (account, balance) in balances {
         table.insert(account, balance)?;
+    }
+    drop(table);
+    let mut table = transaction.open_table(SESSIONS)?;
+    for (key, record) in changed_sessions {
+        match record {
+            Some(record) => table.insert(key, &*record)?,
+            None => table.remove(key)?,
+        };
     }
     drop(table);
     let EntryId { term, index } = durable.applied;
@@ -158,9 +184,20 @@ impl StateMachine for Accounts {
         if let Some((database, committed)) = &mut self.store
             && durable.applied.index.0 >= committed.applied.index.0 + COMMIT_EVERY
         {
-            commit(database, &self.balances, durable).expect(FAILED);
+            let changed_sessions = std::mem::take(&mut self.changed_sessions);
+            commit(database, &self.balances, changed_sessions, durable).expect(FAILED);
             *committed = durable.clone();
         }
+    }
+
+    fn stored_sessions(&self) -> Option<Vec<(u64, Vec<u8>)>> {
+        let (database, _) = self.store.as_ref()?;
+        Some(read_sessions(database).expect(FAILED))
+    }
+
+    fn store_session(&mut self, key: u64, record: Option<&[u8]>) {
+        self.changed_sessions
+            .insert(key, record.map(<[u8]>::to_vec));
     }
 
     fn encode_reply(reply: &u64) -> Option<Bytes> {

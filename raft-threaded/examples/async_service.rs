@@ -7,17 +7,12 @@
 
 use std::error::Error;
 use std::io;
-use std::time::Duration;
 
-use raft_core::replica::{Applied, Described, RequestError, StateMachine};
-use raft_core::{Bytes, NodeId};
-use raft_threaded::{AsyncClient, ClientError, InitialMember, Server, ServerOptions, init};
+use raft_core::Bytes;
+use raft_core::replica::{Applied, Described, StateMachine};
+use raft_threaded::{AsyncClient, Server, ServerOptions, parse_nodes};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::time::{sleep, timeout};
-
-const PATIENCE: Duration = Duration::from_secs(10);
-const PAUSE: Duration = Duration::from_millis(20);
 
 /// The replicated state.
 #[derive(Default)]
@@ -67,41 +62,17 @@ async fn answer(mut connection: TcpStream, counter: AsyncClient<Counter>) -> io:
     let (reader, mut writer) = connection.split();
     let mut lines = BufReader::new(reader).lines();
     while let Some(line) = lines.next_line().await? {
-        let answer = match line.trim().parse() {
-            Ok(number) => match timeout(PATIENCE, propose(&counter, number)).await {
-                Ok(Ok(sum)) => sum.to_string(),
-                Ok(Err(error)) => error.to_string(),
-                // The future is dropped, but not the request.
-                Err(_) => "no answer yet: the number may still be added".to_string(),
+        let answer = match line.trim().parse::<u64>() {
+            // The client retries across elections, and the number is still added only once.
+            Ok(number) => match counter.propose(number).await {
+                Ok(sum) => sum.to_string(),
+                Err(error) => error.to_string(),
             },
             Err(_) => format!("expected a number, found {line:?}"),
         };
         writer.write_all(format!("{answer}\n").as_bytes()).await?;
     }
     Ok(())
-}
-
-/// Proposes a number, and repeats that while it had no effect. A node rejects commands until it has connected to a leader.
-async fn propose(counter: &AsyncClient<Counter>, number: u64) -> Result<u64, ClientError> {
-    loop {
-        match counter.propose(Described(number)).await {
-            Err(ClientError::Request(RequestError::Rejected(_) | RequestError::Superseded(_))) => {
-                sleep(PAUSE).await;
-            }
-            // After other errors, the number may have been added. Only a session can repeat it safely: `AsyncClient::session`.
-            result => return result,
-        }
-    }
-}
-
-/// Returns the sum. A query has no effect, so it can be repeated after any error.
-async fn sum(counter: &AsyncClient<Counter>) -> u64 {
-    loop {
-        match counter.query(()).await {
-            Ok(sum) => return sum,
-            Err(_) => sleep(PAUSE).await,
-        }
-    }
 }
 
 /// Adds 1 ten times through the service of one node.
@@ -121,21 +92,14 @@ async fn add(port: u16) -> io::Result<()> {
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
-    // All three nodes run in this process. `docs/embedding.md` starts a cluster on several machines.
+    // All three nodes run in this process. `docs/service.md` starts a cluster on several machines.
     let folder = tempfile::tempdir()?;
-    let member = |node: u64| InitialMember {
-        node: NodeId(node),
-        data: folder.path().join(format!("node-{node}")),
-        address: format!("127.0.0.1:743{node}"),
-    };
-    let members = [1, 2, 3].map(member);
-    init(&members)?;
+    let peers = parse_nodes("1=127.0.0.1:7431,2=127.0.0.1:7432,3=127.0.0.1:7433")?;
     let mut servers = Vec::new();
-    for (member, port) in members.iter().zip(7441..) {
-        let options = ServerOptions::new(&member.data, member.address.parse()?);
+    for (&(node, _), port) in peers.iter().zip(7441..) {
+        let data = folder.path().join(format!("node-{node}"));
+        let options = ServerOptions::with_peers(node, data, peers.clone());
         let server = Server::start(options, Counter::default())?;
-        // The larger the state, the longer the log between two snapshots.
-        server.scale_snapshot_distance(2)?;
         let listener = TcpListener::bind(("127.0.0.1", port)).await?;
         tokio::spawn(serve(listener, server.client().to_async()));
         servers.push(server);
@@ -148,8 +112,11 @@ async fn main() -> Result<(), Box<dyn Error>> {
     for client in clients.collect::<Vec<_>>() {
         client.await??;
     }
-    let sum = timeout(PATIENCE, sum(&servers[0].client().to_async())).await?;
+    let sum = servers[0].client().to_async().query(()).await?;
     println!("100 clients added 1 ten times each: {sum}");
     assert_eq!(sum, 1_000);
+    for server in &servers {
+        server.stop().await?;
+    }
     Ok(())
 }

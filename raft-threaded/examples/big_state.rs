@@ -27,7 +27,9 @@ use redb::{
 use tempfile::TempPath;
 
 const PAIRS: TableDefinition<'_, &str, &str> = TableDefinition::new("pairs");
-/// The term and the index of the last applied entry, and the replica's session data.
+/// The record of each client session.
+const SESSIONS: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("sessions");
+/// The term and the index of the last applied entry, and the replica's own data.
 const APPLIED: TableDefinition<'_, (), (u64, u64, &[u8])> = TableDefinition::new("applied");
 /// Number of entries after which the database is synced. After a power failure, lost entries are applied again from
 /// the log.
@@ -65,6 +67,7 @@ impl Store {
         // Opening a table creates it.
         batch.open_table(PAIRS)?;
         batch.open_table(APPLIED)?;
+        batch.open_table(SESSIONS)?;
         batch.commit()?;
         Ok(Self {
             folder: folder.to_path_buf(),
@@ -123,6 +126,25 @@ impl StateMachine for Store {
                 sessions: sessions.to_vec(),
             }
         }))
+    }
+
+    fn stored_sessions(&self) -> Option<Vec<(u64, Vec<u8>)>> {
+        let settled = self.database.begin_read().expect(FAILED);
+        let sessions = settled.open_table(SESSIONS).expect(FAILED);
+        let mut records = Vec::new();
+        for row in sessions.iter().expect(FAILED) {
+            let (key, record) = row.expect(FAILED);
+            records.push((key.value(), record.value().to_vec()));
+        }
+        Some(records)
+    }
+
+    fn store_session(&mut self, key: u64, record: Option<&[u8]>) {
+        let mut sessions = self.batch().open_table(SESSIONS).expect(FAILED);
+        match record {
+            Some(record) => sessions.insert(key, record).expect(FAILED),
+            None => sessions.remove(key).expect(FAILED),
+        };
     }
 
     fn settle(&mut self, durable: &Durable) {
@@ -232,6 +254,7 @@ impl Image for Pairs {
             };
         }
         drop(pairs);
+        batch.open_table(SESSIONS).map_err(failed)?;
         batch.commit().map_err(failed)?;
         Ok(Self::Arrived(database, path))
     }
@@ -251,8 +274,6 @@ fn start(folder: &Path, node: u64) -> Result<Server<Store>, Box<dyn Error>> {
     );
     let options = ServerOptions::new(data(folder, node), address(node));
     let server = Server::start(options, store)?;
-    // The larger the state, the longer the log between two snapshots.
-    server.scale_snapshot_distance(2)?;
     Ok(server)
 }
 
@@ -275,7 +296,10 @@ fn main() -> Result<(), Box<dyn Error>> {
 
     let server = start(folder, 1)?;
     let patience = Duration::from_secs(10);
-    server.client().session(patience).query(&String::new())?;
+    server
+        .client()
+        .with_timeout(patience)
+        .query(String::new())?;
     let mut queue = server.client().queue();
     for number in 0..3_000 {
         let pair = (format!("key {number}"), format!("value {number}"));
@@ -289,7 +313,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let server = start(folder, 1)?;
     let client = server.client();
     let key = "key 2999".to_string();
-    println!("{key}: {:?}", client.session(patience).query(&key)?);
+    println!("{key}: {:?}", client.with_timeout(patience).query(&key)?);
 
     // A node without data is sent a snapshot.
     init_joiner(NodeId(2), &data(folder, 2))?;
@@ -299,7 +323,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         address: address(2).to_string(),
         part: MemberRole::Voter,
     }])?;
-    let found = second.client().session(patience).query(&key)?;
+    let found = second.client().with_timeout(patience).query(&key)?;
     println!("{key}, at node 2: {found:?}");
     assert_eq!(found.as_deref(), Some("value 2999"));
     Ok(())

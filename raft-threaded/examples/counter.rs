@@ -11,11 +11,10 @@
 
 use std::error::Error;
 use std::path::Path;
-use std::time::Duration;
 
 use raft_core::NodeId;
 use raft_core::replica::{Applied, Described, StateMachine};
-use raft_threaded::{InitialMember, Server, ServerOptions, Session, init};
+use raft_threaded::{Server, ServerOptions, parse_nodes};
 
 /// The replicated state.
 #[derive(Default)]
@@ -55,28 +54,14 @@ impl StateMachine for Counter {
     }
 }
 
-/// The folders and addresses of the three nodes, all on this machine. `docs/embedding.md` starts a cluster on
-/// several.
-fn members(folder: &Path) -> Vec<InitialMember> {
-    let member = |node: u64| InitialMember {
-        node: NodeId(node),
-        data: folder.join(format!("node-{node}")),
-        address: format!("127.0.0.1:742{node}"),
-    };
-    (1..=3).map(member).collect()
-}
+/// All three nodes are on this machine. `docs/service.md` starts a cluster on several.
+const PEERS: &str = "1=127.0.0.1:7421,2=127.0.0.1:7422,3=127.0.0.1:7423";
 
-fn start(member: &InitialMember) -> Result<Server<Counter>, Box<dyn Error>> {
-    let options = ServerOptions::new(&member.data, member.address.parse()?);
-    let server = Server::start(options, Counter::default())?;
-    // The larger the state, the longer the log between two snapshots.
-    server.scale_snapshot_distance(2)?;
-    Ok(server)
-}
-
-/// Opens a session, which waits for a leader and applies each command once.
-fn session(server: &Server<Counter>) -> Session<Counter> {
-    server.client().session(Duration::from_secs(10))
+/// Starts a node. At their first start, the three form their cluster.
+fn start(folder: &Path, node: NodeId) -> Result<Server<Counter>, Box<dyn Error>> {
+    let data = folder.join(format!("node-{node}"));
+    let options = ServerOptions::with_peers(node, data, parse_nodes(PEERS)?);
+    Ok(Server::start(options, Counter::default())?)
 }
 
 fn main() -> Result<(), Box<dyn Error>> {
@@ -87,25 +72,18 @@ fn main() -> Result<(), Box<dyn Error>> {
 }
 
 fn by_hand(number: &str) -> Result<(), Box<dyn Error>> {
-    let members = members(&std::env::temp_dir().join("raft-counter"));
-    let member = members
-        .iter()
-        .find(|member| member.node.to_string() == number);
-    let member = member.ok_or("expected 1, 2 or 3")?;
-    // The first process creates the folders of all three nodes in one call, because each call creates a separate
-    // cluster.
-    if !member.data.exists() {
-        init(&members)?;
-    }
-    let server = start(member)?;
-    let mut session = session(&server);
+    let folder = std::env::temp_dir().join("raft-counter");
+    std::fs::create_dir_all(&folder)?;
+    let server = start(&folder, NodeId(number.parse()?))?;
+    // It waits for a leader, and applies each command once.
+    let client = server.client();
     println!("Enter a number to add it, or an empty line to query the sum.");
     for line in std::io::stdin().lines() {
         let line = line?;
         let answer = match line.trim() {
-            "" => session.query(&()),
-            text => match text.parse() {
-                Ok(number) => session.propose(&Described(number)),
+            "" => client.query(()),
+            text => match text.parse::<u64>() {
+                Ok(number) => client.propose(number),
                 Err(_) => {
                     println!("expected a number, found {text:?}");
                     continue;
@@ -123,24 +101,23 @@ fn by_hand(number: &str) -> Result<(), Box<dyn Error>> {
 
 fn by_itself() -> Result<(), Box<dyn Error>> {
     let folder = tempfile::tempdir()?;
-    let members = members(folder.path());
-    init(&members)?;
-    let mut servers = members.iter().map(start).collect::<Result<Vec<_>, _>>()?;
+    let mut servers = Vec::new();
+    for node in [1, 2, 3].map(NodeId) {
+        servers.push(start(folder.path(), node)?);
+    }
     for server in &servers {
-        let (node, sum) = (
-            server.identity().member.node,
-            session(server).propose(&Described(1))?,
-        );
+        let node = server.identity().member.node;
+        let sum = server.client().propose(1)?;
         println!("added 1 on node {node}: {sum}");
     }
     let leads = |server: &Server<Counter>| server.status().is_some_and(|status| status.is_leader());
     let leader = servers.iter().position(leads).unwrap_or(0);
-    println!("stopping node {}", servers[leader].identity().member.node);
+    let node = servers[leader].identity().member.node;
+    println!("stopping node {node}");
     servers.remove(leader).shutdown()?;
-    println!("added 1: {}", session(&servers[0]).propose(&Described(1))?);
+    println!("added 1: {}", servers[0].client().propose(1)?);
     println!("restarting it");
-    servers.push(start(&members[leader])?);
-    let sum = session(&servers[2]).query(&())?;
+    let sum = start(folder.path(), node)?.client().query(())?;
     println!("its state after the restart: {sum}");
     assert_eq!(sum, 4);
     Ok(())

@@ -303,8 +303,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let options = ServerOptions::new(data, any_port.parse()?);
     let server = Server::start_with_front(options, Simple(Counter(0)), front)?;
     // Other clients work beside the front. This one waits for the election.
-    let mut session = server.client().session(Duration::from_secs(30));
-    session.propose(&Described(1))?;
+    server.client().propose(1)?;
 
     assert_eq!(talk(address, "guess\n")?, "error: wrong password\n");
     let replies = talk(address, "sesame\n2\nget\n")?;

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use raft_core::replica::{Applied, Deadlines, Described, StateMachine};
 use raft_core::{Bytes, EntryId, NodeId, Span};
-use raft_threaded::{Network, NetworkOptions, Server, Session};
+use raft_threaded::{Client, Network, NetworkOptions};
 use serde::{Deserialize, Serialize};
 
 /// A lock with its holder.
@@ -136,15 +136,15 @@ impl Printer {
 }
 
 /// Retries until the lock is free.
-fn acquire(session: &mut Session<Locks>, by: &str) -> Result<EntryId, Box<dyn Error>> {
-    let command = Described(Command::Acquire {
+fn acquire(client: &Client<Locks>, by: &str) -> Result<EntryId, Box<dyn Error>> {
+    let command = || Command::Acquire {
         lock: "printer".to_string(),
         by: by.to_string(),
         lasts: Span::from_millis(300),
-    });
+    };
     let mut told = false;
     loop {
-        match session.propose(&command)? {
+        match client.propose(command())? {
             Ok(token) => {
                 println!("{by} holds the lock for the printer, with token {token}");
                 return Ok(token);
@@ -164,28 +164,26 @@ fn main() -> Result<(), Box<dyn Error>> {
         servers.push(network.start(NetworkOptions::default(), disk, Locks::default())?);
     }
     let printer = Printer::default();
-    let session = |server: &Server<Locks>| server.client().session(Duration::from_secs(10));
 
-    let old = acquire(&mut session(&servers[0]), "ann")?;
+    let old = acquire(&servers[0].client(), "ann")?;
     printer.print(old, "ann's first page");
     println!("ann falls asleep");
 
     // The server that ann used stops, too. The others know about her lock.
     servers.remove(0).shutdown()?;
-    let mut bob = session(&servers[0]);
-    let token = acquire(&mut bob, "bob")?;
+    let bob = servers[0].client();
+    let token = acquire(&bob, "bob")?;
     printer.print(token, "bob's page");
 
     println!("ann wakes up and does not know that her lock has expired");
     printer.print(old, "ann's second page");
 
     let lock = "printer".to_string();
-    let release = Described(Command::Release { lock, token });
-    match bob.propose(&release)? {
+    match bob.propose(Command::Release { lock, token })? {
         Ok(_) => println!("bob releases the lock"),
         Err(other) => println!("bob's lock had expired, and {other} holds it"),
     }
-    let free = session(&servers[1]).query(&"printer".to_string())?;
+    let free = servers[1].client().query("printer")?;
     assert_eq!(free, Ok(EntryId::ZERO), "the lock is free again");
     Ok(())
 }

@@ -14,7 +14,7 @@ use std::thread;
 use std::time::Duration;
 
 use raft_core::NodeId;
-use raft_core::replica::{Applied, Described, RequestError, Simple, SimpleMachine};
+use raft_core::replica::{Applied, RequestError, Simple, SimpleMachine};
 use raft_threaded::{Client, ClientError, MemoryDisk, Network, NetworkOptions, Server};
 use serde::{Deserialize, Serialize};
 
@@ -127,16 +127,13 @@ type Old = Simple<old::Stock>;
 type New = Simple<new::Stock>;
 type Outcome<T> = Result<T, Box<dyn Error>>;
 
-/// The longest wait for a leader.
-const PATIENCE: Duration = Duration::from_secs(30);
-
 /// Starts a node, and waits until it has caught up.
 fn start<M>(network: &Network, disk: &MemoryDisk) -> Outcome<Server<Simple<M>>>
 where
     M: SimpleMachine<Command: Send, Query = (), Reply = u64> + Default + Send + 'static,
 {
     let server = network.start(NetworkOptions::default(), disk.clone(), Simple::default())?;
-    server.client().session(PATIENCE).query(&Described(()))?;
+    server.client().query(())?;
     Ok(server)
 }
 
@@ -152,11 +149,10 @@ where
     let is_done = &AtomicBool::new(false);
     thread::scope(|scope| {
         let load = scope.spawn(move || {
-            let (mut session, mut rounds) = (client.session(PATIENCE), 0);
-            let commands = commands.map(Described);
+            let mut rounds = 0;
             while rounds == 0 || !is_done.load(Ordering::Relaxed) {
                 for command in &commands {
-                    session.propose(command)?;
+                    client.propose(command.clone())?;
                 }
                 rounds += 1;
             }
@@ -194,19 +190,17 @@ fn main() -> Outcome<()> {
         start_old(&disks[1])?,
         start_old(&disks[2])?,
     );
-    let add = Described(old::Command::Add(10));
     for server in [&first, &second, &third] {
-        server.client().session(PATIENCE).propose(&add)?;
+        server.client().propose(old::Command::Add(10))?;
     }
     println!("all nodes run the old program");
 
     // Each round of the load adds one to the stock. Its client uses a node that keeps running.
     let load = [old::Command::Add(3), old::Command::Remove(2)];
-    let reserve = Described(new::Command::Reserve(4));
     let ((first, second), old_rounds) = under_load(third.client(), load, || {
         let first: Server<New> = replace(first, &network, &disks[0])?;
         println!("node 1 runs the new program");
-        match first.client().propose(reserve.clone()) {
+        match first.client().propose(new::Command::Reserve(4)) {
             Err(error @ ClientError::Request(RequestError::VersionNotAgreed { .. })) => {
                 println!("  reserving goods: {error}");
             }
@@ -232,7 +226,7 @@ fn main() -> Outcome<()> {
             println!("  agreeing: {error}");
             thread::park_timeout(Duration::from_millis(100));
         }
-        first.client().session(PATIENCE).propose(&reserve)?;
+        first.client().propose(new::Command::Reserve(4))?;
         println!("all members agree on the new command, and 4 goods are reserved");
         Ok(third)
     })?;
@@ -241,7 +235,7 @@ fn main() -> Outcome<()> {
     let second: Server<New> = replace(second, &network, &disks[1])?;
     let rounds = old_rounds + new_rounds;
     for server in [&first, &second, &third] {
-        let free = server.client().session(PATIENCE).query(&Described(()))?;
+        let free = server.client().query(())?;
         assert_eq!(free, 30 + rounds - 4, "every command took effect once");
     }
     println!("all nodes have the same stock after {rounds} rounds of load");

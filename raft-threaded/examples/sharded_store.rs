@@ -79,9 +79,7 @@ fn serve(id: NodeId, data: &Path, port: &str, hosts: &str, password: Password) -
         .get(&id)
         .ok_or("the list of hosts lacks this one")?
         .parse()?;
-    let mut options = HostOptions::new(data, listen, hosts);
-    // The larger a shard, the longer its log between two snapshots.
-    options.groups.snapshot_distance_factor = 2;
+    let options = HostOptions::new(data, listen, hosts);
     // The host calls this for each replica that it creates or opens. `None` would refuse the group.
     let host = Host::start(options, |_group| Some(Simple(Shard::default())))?;
     let mut port = ClientPort::new(port.parse()?);

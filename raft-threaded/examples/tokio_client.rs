@@ -6,13 +6,12 @@
 
 use std::error::Error;
 use std::path::Path;
-use std::time::Duration;
 
 use raft_core::remote::{ClientOptions, Task, TaskError};
 use raft_core::replica::{Applied, Described, Simple, SimpleMachine};
 use raft_core::{Consistency, NodeId};
 use raft_threaded::{ClientPort, InitialMember, Server, ServerOptions, init};
-use tokio::task::{JoinSet, spawn_blocking};
+use tokio::task::JoinSet;
 
 mod driver {
     use std::collections::BTreeMap;
@@ -286,15 +285,10 @@ fn start_servers(folder: &Path) -> Result<Vec<Server<Simple<Counter>>>, Box<dyn 
     for member in members {
         let options = ServerOptions::new(member.data, member.address.parse()?);
         let server = Server::start(options, Simple(Counter(0)))?;
-        // The larger the state, the longer the log between two snapshots.
-        server.scale_snapshot_distance(2)?;
         servers.push(server);
     }
-    // A session waits for the election.
-    servers[0]
-        .client()
-        .session(Duration::from_secs(30))
-        .query(&Described(()))?;
+    // This waits for the election.
+    servers[0].client().query(())?;
     let leads = |server: &Server<_>| server.status().is_some_and(|status| status.is_leader());
     let leader = servers.iter().position(leads).unwrap_or(0);
     servers.swap(0, leader);
@@ -319,8 +313,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         so_far = sum(&client).await?;
     }
     println!("the sum is {so_far}; stopping the leader");
-    let leader = servers.remove(0);
-    spawn_blocking(|| leader.shutdown()).await??;
+    servers.remove(0).stop().await?;
 
     for result in writers.join_all().await {
         result?;

@@ -1,14 +1,13 @@
 //! Raft on operating-system threads: a TCP transport and a write-ahead log in files, without an async runtime.
 //!
-//! A [`Server`] is one node of a cluster and runs your state machine; [`init`] creates the data folders of a new
-//! cluster. A [`Host`] runs many groups in one process. [`guide::choosing`] compares them with the types of [`raft_core`], and
+//! A [`Server`] is one node of a cluster and runs your state machine; [`guide::service`] starts three of them.
+//! A [`Host`] runs many groups in one process. [`guide::choosing`] compares them with the types of [`raft_core`], and
 //! lists the client handles.
 //!
 //! ```
 //! use raft_threaded::raft_core::NodeId;
-//! use raft_threaded::raft_core::replica::{Applied, Described, Simple, SimpleMachine};
-//! use raft_threaded::{InitialMember, Server, ServerOptions, init};
-//! use std::time::Duration;
+//! use raft_threaded::raft_core::replica::{Applied, Simple, SimpleMachine};
+//! use raft_threaded::{Server, ServerOptions, parse_nodes};
 //!
 //! struct Counter(u64);
 //!
@@ -38,14 +37,12 @@
 //!
 //! # fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! # let folder = tempfile::tempdir()?;
-//! let data = folder.path().join("node-1");
-//! init(&[InitialMember { node: NodeId(1), data: data.clone(), address: "127.0.0.1:0".into() }])?;
-//! let server = Server::start(ServerOptions::new(data, "127.0.0.1:0".parse()?), Simple(Counter(0)))?;
-//! let client = server.client();
-//! // There may be no leader yet: a session retries until its timeout.
-//! assert_eq!(client.session(Duration::from_secs(10)).propose(&Described(2))?, 2);
-//! assert_eq!(client.propose(Described(3))?, 5);
-//! assert_eq!(client.query(Described(()))?, 5);
+//! let peers = parse_nodes("1=127.0.0.1:7412")?;
+//! let options = ServerOptions::with_peers(NodeId(1), folder.path(), peers);
+//! let server = Server::start(options, Simple(Counter(0)))?;
+//! // Repeated until the cluster has formed, and applied once.
+//! assert_eq!(server.client().propose(2)?, 2);
+//! assert_eq!(server.client().query(())?, 2);
 //! server.shutdown()?;
 //! # Ok(())
 //! # }
@@ -55,10 +52,10 @@
 //!
 //! | task | items |
 //! | --- | --- |
-//! | create a cluster | [`init`], [`InitialMember`] |
+//! | create a cluster by hand | [`init`], [`InitialMember`] |
 //! | run a node | [`Server`], [`ServerOptions`], [`ServerStatus`] |
 //! | admit no strangers | [`Secret`], [`TlsOptions`], [`Password`] |
-//! | send commands and queries | [`Client`], [`Session`], [`AsyncSession`], [`RemoteClient`], [`ClientError`] |
+//! | send commands and queries | [`Client`], [`AsyncClient`], [`RemoteClient`], [`ClientError`] |
 //! | learn of changes | [`Client::watch`], [`RemoteClient::watch`], [`Watch`] |
 //! | operate a cluster from another process | [`RemoteAdmin`] |
 //! | create a cluster from an existing state | [`import`], [`ImportOptions`], [`Imported`], [`ImportError`] |
@@ -91,7 +88,7 @@
 //!
 //! # Threads
 //!
-//! A server starts seven threads. A host starts four, and has three pools that grow on demand. Optional parts such as metrics, a
+//! A server starts eight threads. A host starts five, and has three pools that grow on demand. Optional parts such as metrics, a
 //! client port, subscribers or name lookups add their own.
 //!
 //! | thread | in | work |
@@ -101,7 +98,8 @@
 //! | `raft-resources` | both | measures disk space and memory, prompts the allocator to return freed memory, and watches the expiry of certificates |
 //! | `raft-snapshots`, `raft-chunks` | server | write snapshots, and read them for other nodes |
 //! | `raft-history` | server | writes the [history and the recordings](guide::incidents) |
-//! | `raft-timer` | process | wakes an [`AsyncSession`] for a retry; it ends when it is idle |
+//! | `raft-stop` | both | waits for the end of the others, and closes the ports |
+//! | `raft-timer` | process | wakes a task that sleeps through an [`AsyncRemoteClient`]; it ends when it is idle |
 //! | `raft-machines`, `raft-snapshots`, `raft-removals` | host | pools that call slow state machines, work on snapshots, and remove the files of deleted replicas |
 //!
 //! # Code map
@@ -113,6 +111,7 @@
 //! | `bin/raft-hosts/` | the command for operators of hosts |
 //! | `remote/` | sockets and threads for the client and the port of `raft_core::remote` |
 //! | `server/`, `host/` | starting and stopping servers; the same for hosts, and requests to them. Neither imports the other |
+//! | `running` | the start and the end of the threads of both |
 //! | `client/`, `metrics/` | clients in the same process; metrics and probes over HTTP |
 //! | `ports` | the threads and counters of the ports for clients in other processes |
 //! | [`front`] | the public items of the extension point, from `runtime/` |
@@ -163,6 +162,7 @@ pub mod net;
 pub mod os;
 mod ports;
 mod remote;
+mod running;
 mod runtime;
 mod server;
 mod status;
@@ -177,6 +177,10 @@ pub mod custom_transport {
     pub use crate::transport::{Mailbox, Transport};
 }
 
+/// The version of `prometheus-client` whose registry takes the metrics.
+#[cfg(feature = "metrics")]
+#[doc(no_inline)]
+pub use prometheus_client;
 /// The version of `raft-core` whose types appear in this API.
 #[doc(no_inline)]
 pub use raft_core;
@@ -192,7 +196,6 @@ pub use self::client::futures::AsyncClient;
 pub use self::client::pending::Pending;
 pub use self::client::processors::CallError;
 pub use self::client::queue::Queue;
-pub use self::client::session::{AsyncSession, Session};
 pub use self::client::watch::{Watch, WatchError};
 #[doc(no_inline)]
 pub use self::custom_transport::{Mailbox, Transport};
@@ -207,8 +210,6 @@ pub use self::host::options::HostOptions;
 pub use self::host::start::{init_first_host, init_host};
 pub use self::membership::MoveError;
 pub use self::membership::{Force, Joiner, MemberRole, SoloOutcome};
-#[cfg(feature = "metrics")]
-pub use self::metrics::{serve_metrics, serve_metrics_with_reads};
 pub use self::net::password::{Password, PasswordError};
 #[cfg(feature = "tls")]
 pub use self::net::tls::{Secret, SecretError, SecretRound, TlsOptions};
@@ -218,7 +219,8 @@ pub use self::remote::{
 };
 pub use self::runtime::leadership::LeadershipEvents;
 pub use self::server::network::{Network, NetworkOptions};
-pub use self::server::{Server, ServerOptions, conformance};
+pub use self::server::options::ServerOptions;
+pub use self::server::{Server, conformance};
 pub use self::status::health::HealthIssue;
 pub use self::status::host::{GroupStatus, GroupTroubles, HostStatus, LinkStatus};
 pub use self::status::log_stats::SyncTimes;

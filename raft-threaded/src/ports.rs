@@ -69,13 +69,14 @@ impl Counts {
     }
 }
 
-/// The client ports of a server, which close with it.
+/// The ports of a server for clients and metrics, which close with it.
 #[derive(Default)]
 pub(crate) struct Ports {
     pub(crate) security: Security,
     /// The address of the port for peers, unless the server has another transport.
     pub(crate) peers: Option<SocketAddr>,
     open: Mutex<Vec<Open>>,
+    is_closed: AtomicBool,
 }
 
 /// The thread of a port.
@@ -89,7 +90,9 @@ impl Ports {
     pub(crate) fn new(security: Security) -> Self {
         Self {
             security,
-            ..Self::default()
+            peers: None,
+            open: Mutex::default(),
+            is_closed: AtomicBool::new(false),
         }
     }
 
@@ -106,10 +109,15 @@ impl Ports {
 
     pub(crate) fn add(&self, port: Open) {
         lock(&self.open).push(port);
+        // The server may have stopped before the port was opened.
+        if self.is_closed.load(Ordering::SeqCst) {
+            self.close();
+        }
     }
 
     /// Sends the last answers and closes all ports. The server must have stopped.
     pub(crate) fn close(&self) {
+        self.is_closed.store(true, Ordering::SeqCst);
         let open = core::mem::take(&mut *lock(&self.open));
         for port in open {
             port.stopping.store(true, Ordering::SeqCst);
@@ -117,5 +125,12 @@ impl Ports {
             // A panic was logged, and ended no more than the port.
             let _ = port.thread.join();
         }
+    }
+}
+
+/// A start that fails leaves no port open.
+impl Drop for Ports {
+    fn drop(&mut self) {
+        self.close();
     }
 }

@@ -45,6 +45,7 @@
 //! [remote-clients]: ../../raft_threaded/guide/remote_clients/index.html
 //! [rules]: crate::guide::rules
 //! [scripts]: ../../raft_kv/guide/scripts/index.html
+//! [service]: ../../raft_threaded/guide/service/index.html
 //! [shared-log-format]: crate::guide::shared_log_format
 //! [simulator]: ../../raft_sim/guide/simulator/index.html
 //! [snapshots]: crate::guide::snapshots

@@ -72,6 +72,7 @@ mod cluster_client;
 mod format;
 mod link_id;
 mod port;
+mod retries;
 mod retry;
 mod subscriber;
 mod timers;
@@ -103,5 +104,6 @@ pub mod internal {
     };
     pub use super::format::wrong_protocol::{is_http, is_tls, refuse_http};
     pub use super::port::budget::{Budget, Excess, Use};
+    pub use super::retries::{CallId, Retries, RetryStep};
     pub use super::retry::{Attempts, Next};
 }

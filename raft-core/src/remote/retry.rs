@@ -119,6 +119,11 @@ impl Attempts {
         self.until
     }
 
+    /// Returns whether an attempt that has failed may have taken effect.
+    pub(super) const fn is_in_doubt(&self) -> bool {
+        self.is_in_doubt
+    }
+
     /// Records a failed attempt, and decides what to do next. `random` varies the pause.
     pub fn failed(&mut self, failure: Failure, now: Time, random: u64) -> Next {
         if failure == Failure::NotHere {

@@ -435,7 +435,10 @@ impl<S: StateMachine> Replica<S> {
             Outcome::Superseded(id) => RequestError::Superseded(id),
             Outcome::Unknown => RequestError::Unknown,
         };
-        if self.requests.asked.remove(&request).is_some() || self.take_asked_barrier(request) {
+        if let Some(query) = self.requests.asked.remove(&request) {
+            self.requests.keep_if_lent(request, query);
+            self.requests.queries -= 1;
+        } else if self.take_asked_barrier(request) {
             self.requests.queries -= 1;
         }
         self.requests.in_sessions.remove(&request);

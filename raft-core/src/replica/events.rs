@@ -178,7 +178,7 @@ fn describe_gap(after: &Position, start: &Position, f: &mut fmt::Formatter<'_>) 
     if after < start {
         write!(
             f,
-            "events are kept only after entry {}: {ADVICE}; `keep_events` sets how many are kept",
+            "events are kept only after entry {}: {ADVICE}; `event_bytes_max` sets how many are kept",
             start.index
         )
     } else {

@@ -350,7 +350,7 @@ impl<S: StateMachine> Replica<S> {
         let options = Arc::clone(&all_options.node);
         let own = named("StateMachine::durable", None, || machine.durable());
         durable::check_accounted(&restored, own.as_ref(), &machine)?;
-        let opened = durable::open(&mut restored, own.as_ref())?;
+        let opened = durable::open(&mut restored, own.as_ref(), &machine)?;
         let durable = opened.store;
         let initial = InitialState::of(&machine, own.as_ref(), &restored);
         let snapshot = restored.snapshot.as_ref().map(|snapshot| snapshot.id);

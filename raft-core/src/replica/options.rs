@@ -73,6 +73,11 @@ pub struct ReplicaOptions {
     ///
     /// Default: 0, which records nothing.
     pub recording_bytes_max: usize,
+    /// Whether the recording has the content of commands, too, so that a test can replay the state
+    /// machine.
+    ///
+    /// Default: false.
+    pub records_commands: bool,
     /// Lets the replica number its messages as if it had forwarded so many, to simulate a long uptime.
     #[doc(hidden)]
     pub skipped_numbers: u64,
@@ -91,6 +96,7 @@ impl From<Arc<Options>> for ReplicaOptions {
             applies_from_memory: false,
             clock: None,
             recording_bytes_max: 0,
+            records_commands: false,
             skipped_numbers: 0,
         }
     }
@@ -111,8 +117,6 @@ impl Default for ReplicaOptions {
 /// A setting that changes while a replica runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Setting {
-    /// Record the content of commands, too, so that a test can replay the state machine.
-    WholeCommands,
     /// A new [`ReplicaOptions::recording_bytes_max`]. The recording begins again.
     RecordingBytes(usize),
     /// A new [`ReplicaOptions::compare_interval`]. With 0, the verdicts that the replica knows end,
@@ -143,6 +147,9 @@ impl<S: StateMachine> Replica<S> {
         }
         self.keep_events(options.event_bytes_max);
         self.node.record(options.recording_bytes_max);
+        if options.records_commands {
+            self.node.record_commands();
+        }
         self.compare_states(options.compare_interval);
         if let Some(index) = options.stored_verdict {
             self.recall_verdict(index);
@@ -151,7 +158,6 @@ impl<S: StateMachine> Replica<S> {
 
     pub(super) fn change(&mut self, setting: Setting) {
         match setting {
-            Setting::WholeCommands => self.node.record_commands(),
             Setting::RecordingBytes(bytes) => self.node.record(bytes),
             Setting::CompareInterval(interval) => self.compare_states(interval),
             Setting::EventBytes(bytes) => self.keep_events(bytes),

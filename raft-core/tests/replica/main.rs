@@ -38,6 +38,7 @@ mod recordings;
 mod reports;
 mod requests;
 mod restores;
+mod session_records;
 #[path = "../sizes/mod.rs"]
 mod sizes;
 mod snapshots;

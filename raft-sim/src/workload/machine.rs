@@ -559,6 +559,16 @@ impl<S: Machine> StateMachine for Watched<S> {
         store.settle(durable, || image_bytes(&self.image()));
         self.store = Some(store);
     }
+
+    fn stored_sessions(&self) -> Option<Vec<(u64, Vec<u8>)>> {
+        // The store that the simulator provides keeps all sessions in one value.
+        self.opened.as_ref()?;
+        self.machine.stored_sessions()
+    }
+
+    fn store_session(&mut self, key: u64, record: Option<&[u8]>) {
+        self.machine.store_session(key, record);
+    }
 }
 
 /// Names a query in a message, with the clock if that runs.

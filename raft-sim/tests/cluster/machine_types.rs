@@ -150,6 +150,14 @@ impl StateMachine for Sum {
         unreachable!("only a machine with a store is settled");
     }
 
+    fn stored_sessions(&self) -> Option<Vec<(u64, Vec<u8>)>> {
+        unreachable!("only a machine with a store has sessions in it");
+    }
+
+    fn store_session(&mut self, _: u64, _: Option<&[u8]>) {
+        unreachable!("only a machine with a store has sessions in it");
+    }
+
     fn holds_data(&self) -> bool {
         called("holds_data", false)
     }

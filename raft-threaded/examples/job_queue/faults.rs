@@ -298,8 +298,8 @@ fn check_backup(backup: &Path, mut expected: BTreeSet<u64>) -> Result<()> {
         ServerOptions::new(&data, "127.0.0.1:0".parse()?),
         Jobs::default(),
     )?;
-    let mut client = server.client().session(Duration::from_secs(60));
-    for job in client.query(&0)? {
+    let client = server.client().with_timeout(Duration::from_secs(60));
+    for job in client.query(0_usize)? {
         expected.remove(&job.number);
     }
     let start = millis();
@@ -310,7 +310,7 @@ fn check_backup(backup: &Path, mut expected: BTreeSet<u64>) -> Result<()> {
         );
         // Jobs of the old cluster's workers are open again after their time.
         let take = Request::Take { lasts: JOB_LASTS };
-        for job in client.propose(&Described(take))? {
+        for job in client.propose(Described(take))? {
             expected.remove(&job.number);
         }
     }

@@ -158,8 +158,6 @@ fn serve(number: &str, folder: &Path, port: u16) -> Result<(), Box<dyn Error>> {
     }
     let options = ServerOptions::new(&member.data, member.address.parse()?);
     let server = Server::start(options, Jobs::default())?;
-    // The larger the state, the longer the log between two snapshots.
-    server.scale_snapshot_distance(2)?;
     let mut clients: SocketAddr = member.address.parse()?;
     clients.set_port(clients.port() + 10);
     server.serve_clients(ClientPort::new(clients))?;
@@ -174,7 +172,7 @@ fn serve(number: &str, folder: &Path, port: u16) -> Result<(), Box<dyn Error>> {
             }
             ("stop", _) => {
                 // A leader transfers leadership first.
-                server.stopper()();
+                server.shutdown()?;
                 break;
             }
             _ => println!("expected role, backup FILE or stop"),

@@ -1,17 +1,14 @@
 //! The key-value server: a node with a port for Redis clients.
 
 use std::net::SocketAddr;
-use std::time::Duration;
 
-use raft_core::{Identity, PeerList};
+use raft_core::Identity;
 use raft_threaded::net::Endpoint;
-use raft_threaded::{
-    ClientError, PeersError, Server, ServerOptions, ServerStatus, StartError, StopError,
-};
+use raft_threaded::{Server, ServerOptions, ServerStatus, StartError, StopError};
 
 use crate::port::connection::access::Access;
 use crate::port::{ClientLimits, RespFront};
-use crate::store::{KvQuery, KvStore};
+use crate::store::KvStore;
 
 /// The options of a key-value server.
 #[derive(Clone, Debug)]
@@ -93,53 +90,10 @@ impl KvServer {
         self.server.stopper()
     }
 
-    /// Returns a function that returns the status of the server from any thread, or `None` once it has stopped.
-    pub fn watcher(&self) -> Box<dyn Fn() -> Option<ServerStatus> + Send> {
-        let client = self.server.client();
-        Box::new(move || client.status())
-    }
-
-    /// Returns a function that performs a linearizable read from any thread, for [`raft_threaded::serve_metrics_with_reads`].
-    pub fn reader(&self) -> Box<dyn Fn() -> Result<(), ClientError> + Send> {
-        let client = self.server.client();
-        Box::new(move || client.query(KvQuery::DbSize).map(drop))
-    }
-
-    /// Gives the server the list of all nodes, as [`Server::set_peers`].
-    ///
-    /// # Errors
-    ///
-    /// If the list is invalid or lacks this node, or the server has one already.
-    pub fn set_peers(&self, peers: PeerList) -> Result<(), PeersError> {
-        self.server.set_peers(peers)
-    }
-
-    /// Records whole commands, as [`Server::record_commands`].
-    ///
-    /// # Errors
-    ///
-    /// If the server has stopped.
-    pub fn record_commands(&self) -> Result<(), ClientError> {
-        self.server.record_commands()
-    }
-
-    /// Sets the interval at which the members compare their data, as [`Server::compare_states`].
-    ///
-    /// # Errors
-    ///
-    /// If the server has stopped.
-    pub fn compare_states(&self, interval: Duration) -> Result<(), ClientError> {
-        self.server.compare_states(interval)
-    }
-
-    /// Lets the log grow with the data between two snapshots, as
-    /// [`Server::scale_snapshot_distance`].
-    ///
-    /// # Errors
-    ///
-    /// If the server has stopped.
-    pub fn scale_snapshot_distance(&self, factor: u32) -> Result<(), ClientError> {
-        self.server.scale_snapshot_distance(factor)
+    /// Returns the status of the server, or `None` once it has stopped.
+    #[must_use]
+    pub fn status(&self) -> Option<ServerStatus> {
+        self.server.status()
     }
 
     /// Waits until the server stops, by its stopper or because of an error.
@@ -147,7 +101,7 @@ impl KvServer {
     /// # Errors
     ///
     /// Returns the error that stopped the server.
-    pub fn wait(self) -> Result<(), StopError> {
+    pub fn wait(&self) -> Result<(), StopError> {
         self.server.wait()
     }
 }

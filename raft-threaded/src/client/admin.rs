@@ -225,7 +225,7 @@ impl<S: StateMachine> Client<S> {
     /// As [`Client::read_barrier`]. Also if the state cannot be encoded, or the file cannot be
     /// written. An existing file is not replaced.
     pub fn backup(&self, to: &Path) -> Result<EntryId, BackupError> {
-        self.read_barrier()?;
+        self.without_retries().read_barrier()?;
         self.backup_stale(to)
     }
 

@@ -1,33 +1,40 @@
 //! Requests to a server in the same process that do not block.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use std::{fmt, io};
 
 use bytes::Bytes;
 use crossbeam_channel::TrySendError;
-use raft_core::replica::{
-    Command, Filter, Position, Serial, SessionId, Setting, Stale, StateMachine,
-};
+use raft_core::replica::{Command, Filter, Position, Serial, SessionId, Stale, StateMachine};
 use raft_core::wal::{Chunk, SnapshotError};
 use raft_core::{
-    ClusterId, Consistency, EntryId, MemberChange, MembershipChange, NodeId, Outcome, Term,
+    ClusterId, Consistency, EntryId, MemberChange, MembershipChange, NodeId, Outcome, Term, Time,
 };
 
 use crate::client::feed::Subscription;
 use crate::client::handle::ServerHandle;
 use crate::client::pending::Pending;
-use crate::client::session::AsyncSession;
 use crate::client::watch::{Local, Source, Watch, WatchError};
 use crate::error::ClientError;
 use crate::membership::{Force, Joiner, Move, SoloOutcome};
+use crate::os::clock;
 use crate::ports::Counts;
-use crate::runtime::group::calls::{Call, PeersCall};
+use crate::runtime::group::calls::{Addressed, Call, PeersCall};
 use crate::runtime::group::replies::{Completion, Waiter};
+use crate::runtime::group::retries::Repeatable;
 use crate::runtime::leadership::{LeadershipEvents, reports};
 use crate::runtime::request::{AdminOp, AdminOutcome, LeaderOp, LocalOp, MemberOp, Request};
 use crate::status::ServerStatus;
 use crate::threads::slot::Slot;
+
+/// The default time for a request with its retries, as for a remote client.
+const TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a request with retries waits for room in the server's queue. Each turn of the server
+/// takes thousands of them, so only a callback that blocks makes it wait this long.
+const ROOM_WAIT: Duration = Duration::from_secs(1);
+const ROOM_PAUSE: Duration = Duration::from_micros(200);
 
 /// Returns a function that takes `$value` from the only outcome that a request can have, which `$what` describes.
 macro_rules! reader {
@@ -51,6 +58,9 @@ const TRANSFERRED: fn(AdminOutcome) -> Term =
 /// A [`Client`](crate::Client) whose requests return a [`Pending`], which can be awaited on any executor. The methods
 /// and their errors are those of `Client`.
 ///
+/// A request is sent when its future is created, and is repeated whether or not that is polled.
+/// Requests that are under way together may take effect in any order.
+///
 /// Created by [`Client::to_async`](crate::Client::to_async).
 ///
 /// ```
@@ -61,7 +71,7 @@ const TRANSFERRED: fn(AdminOutcome) -> Term =
 ///     S: StateMachine<Command = Serde<u64>, Reply = u64>,
 /// {
 ///     // Both are under way before the first is awaited.
-///     let [first, second] = [2, 3].map(|number| client.propose(Serde(number)));
+///     let [first, second] = [2, 3].map(|number| client.propose(number));
 ///     Ok(first.await?.max(second.await?))
 /// }
 /// ```
@@ -73,11 +83,13 @@ pub struct AsyncClient<S: StateMachine> {
     pub(crate) handle: ServerHandle<S>,
     /// Whether the caller waits for each request at once. A request that it cannot wait for is then not sent.
     pub(super) blocks: bool,
+    /// The time for a request with its retries; `None` for single attempts.
+    pub(super) timeout: Option<Duration>,
 }
 
 impl<S: StateMachine> Clone for AsyncClient<S> {
     fn clone(&self) -> Self {
-        Self::new(self.handle.clone())
+        self.with(self.timeout)
     }
 }
 
@@ -92,24 +104,37 @@ impl<S: StateMachine> AsyncClient<S> {
         Self {
             handle,
             blocks: false,
+            timeout: Some(TIMEOUT),
         }
     }
 
+    fn with(&self, timeout: Option<Duration>) -> Self {
+        Self {
+            timeout,
+            ..Self::new(self.handle.clone())
+        }
+    }
+
+    /// Returns a client with another timeout, as [`Client::with_timeout`](crate::Client::with_timeout).
+    #[must_use]
+    pub fn with_timeout(&self, timeout: Duration) -> Self {
+        self.with(Some(timeout))
+    }
+
+    /// Returns a client that makes single attempts, as [`Client::without_retries`](crate::Client::without_retries).
+    #[must_use]
+    pub fn without_retries(&self) -> Self {
+        self.with(None)
+    }
+
     /// Replicates a command, as [`Client::propose`](crate::Client::propose).
-    pub fn propose(&self, command: S::Command) -> Pending<S::Reply> {
-        self.request(Request::Propose(command), Waiter::Reply)
+    pub fn propose(&self, command: impl Into<S::Command>) -> Pending<S::Reply> {
+        self.repeat(Repeatable::Command(command.into()), Waiter::Reply)
     }
 
     /// Replicates a command in one term, as [`Client::propose_in_term`](crate::Client::propose_in_term).
-    pub fn propose_in_term(&self, term: Term, command: S::Command) -> Pending<S::Reply> {
-        self.request(Request::ProposeInTerm(term, command), Waiter::Reply)
-    }
-
-    /// Creates a client for any number of tasks that retries each command until it is answered or
-    /// `timeout` has passed, and applies it at most once.
-    #[must_use]
-    pub fn session(&self, timeout: Duration) -> AsyncSession<S> {
-        AsyncSession::new(self, timeout)
+    pub fn propose_in_term(&self, term: Term, command: impl Into<S::Command>) -> Pending<S::Reply> {
+        self.request(Request::ProposeInTerm(term, command.into()), Waiter::Reply)
     }
 
     /// Opens a session, as [`Client::register`](crate::Client::register).
@@ -123,41 +148,48 @@ impl<S: StateMachine> AsyncClient<S> {
     }
 
     /// Replicates a command of a session, as [`Client::propose_in`](crate::Client::propose_in).
-    pub fn propose_in(&self, serial: Serial, command: S::Command) -> Pending<S::Reply> {
-        self.request(Request::ProposeIn(serial, command), Waiter::Reply)
+    pub fn propose_in(&self, serial: Serial, command: impl Into<S::Command>) -> Pending<S::Reply> {
+        self.request(Request::ProposeIn(serial, command.into()), Waiter::Reply)
     }
 
     /// Answers a linearizable query, as [`Client::query`](crate::Client::query).
-    pub fn query(&self, query: S::Query) -> Pending<S::Reply> {
+    pub fn query(&self, query: impl Into<S::Query>) -> Pending<S::Reply> {
         self.query_with(Consistency::Linearizable, query)
     }
 
     /// Answers a query with the given consistency, as [`Client::query_with`](crate::Client::query_with).
-    pub fn query_with(&self, consistency: Consistency, query: S::Query) -> Pending<S::Reply> {
-        self.request(Request::Query(consistency, query), Waiter::Reply)
+    pub fn query_with(
+        &self,
+        consistency: Consistency,
+        query: impl Into<S::Query>,
+    ) -> Pending<S::Reply> {
+        self.repeat(
+            Repeatable::Query(consistency, Some(query.into())),
+            Waiter::Reply,
+        )
     }
 
     /// Answers a query from the state of this server, as [`Client::query_stale`](crate::Client::query_stale).
-    pub fn query_stale(&self, query: S::Query) -> Pending<Stale<S::Reply>> {
-        self.request(Request::QueryStale(query), Waiter::Stale)
+    pub fn query_stale(&self, query: impl Into<S::Query>) -> Pending<Stale<S::Reply>> {
+        self.repeat(Repeatable::StaleQuery(Some(query.into())), Waiter::Stale)
     }
 
     /// Answers a query with the position of the state, as [`Client::query_with_position`](crate::Client::query_with_position).
-    pub fn query_with_position(&self, query: S::Query) -> Pending<(S::Reply, Position)> {
-        let request = Request::Query(Consistency::Linearizable, query);
-        self.request(request, Waiter::Read)
+    pub fn query_with_position(&self, query: impl Into<S::Query>) -> Pending<(S::Reply, Position)> {
+        let request = Repeatable::Query(Consistency::Linearizable, Some(query.into()));
+        self.repeat(request, Waiter::Read)
     }
 
     /// Returns the present position, as [`Client::position`](crate::Client::position).
     /// This node may not have reached it: see [`AsyncClient::read_barrier`].
     pub fn position(&self) -> Pending<Position> {
-        self.administer(Request::Position, POSITION)
+        self.repeat(Repeatable::Position, reading(POSITION))
     }
 
     /// Waits until the store of this node may be read directly, as
     /// [`Client::read_barrier`](crate::Client::read_barrier).
     pub fn read_barrier(&self) -> Pending<Position> {
-        self.administer(Request::ReadBarrier, POSITION)
+        self.repeat(Repeatable::ReadBarrier, reading(POSITION))
     }
 
     /// Subscribes to events, as [`Client::watch`](crate::Client::watch).
@@ -167,7 +199,8 @@ impl<S: StateMachine> AsyncClient<S> {
     {
         let source: Box<dyn Source> = match self.subscribe() {
             Ok(subscription) => {
-                let client = self.clone();
+                // The watch has retries of its own, also at other nodes.
+                let client = self.without_retries();
                 Box::new(Local::new(subscription, move || client.position()))
             }
             Err(error) => Box::new(WatchError::Refused(format!(
@@ -267,11 +300,6 @@ impl<S: StateMachine> AsyncClient<S> {
         self.order(AdminOp::Leader(LeaderOp::Transfer(to)), TRANSFERRED)
     }
 
-    /// Transfers leadership because this server is stopping.
-    pub(crate) fn retire(&self) -> Pending<Term> {
-        self.order(AdminOp::Leader(LeaderOp::Retire), TRANSFERRED)
-    }
-
     /// Makes the leader step down, as [`Client::step_down`](crate::Client::step_down).
     pub fn step_down(&self) -> Pending<Term> {
         self.order(AdminOp::Leader(LeaderOp::StepDown), TRANSFERRED)
@@ -352,27 +380,49 @@ impl<S: StateMachine> AsyncClient<S> {
         self.send(|done| Call::Peers(call(done)))
     }
 
-    /// Changes a setting of the server.
-    pub(crate) fn set(&self, setting: Setting) -> Pending<()> {
-        self.local(LocalOp::Set(setting), |_| ())
-    }
-
     fn local<T: Send + 'static>(&self, op: LocalOp, read: fn(AdminOutcome) -> T) -> Pending<T> {
         self.order(AdminOp::Local(op), read)
     }
 
     fn order<T: Send + 'static>(&self, order: AdminOp, read: fn(AdminOutcome) -> T) -> Pending<T> {
-        self.administer(Request::Admin(order), read)
+        self.request(Request::Admin(order), reading(read))
     }
 
-    fn administer<T: Send + 'static>(
+    /// Makes a request that is repeated until the timeout, if this client has one.
+    fn repeat<T>(
         &self,
-        request: Request<S>,
-        read: fn(AdminOutcome) -> T,
+        request: Repeatable<S>,
+        waiter: impl FnOnce(Completion<T>) -> Waiter<S::Reply>,
     ) -> Pending<T> {
-        self.request(request, |answer| {
-            Waiter::Admin(Completion::call(move |result| answer.end(result.map(read))))
+        let Some(timeout) = self.timeout else {
+            return self.request(request.once(), waiter);
+        };
+        let deadline = clock::after(timeout);
+        self.send_with(|answer| {
+            let call = Call::Retried(request, waiter(answer), deadline);
+            match self.handle.calls.put(call) {
+                Err(TrySendError::Full((_, call))) => self.put_when_room(call, deadline),
+                put => put.map_err(|refused| self.refusal(refused)),
+            }
         })
+    }
+
+    /// Queues a call that has found the queue full, as in a burst of futures.
+    #[cold]
+    fn put_when_room(&self, mut call: Call<S>, deadline: Time) -> Result<(), ClientError> {
+        let calls = &self.handle.calls;
+        let until = deadline.min(clock::after(ROOM_WAIT));
+        let can_wait = !calls.service().is_served_by_this_thread();
+        loop {
+            match calls.put(call) {
+                Err(TrySendError::Full((_, returned))) if can_wait && clock::now() < until => {
+                    call = returned;
+                    self.notify();
+                    clock::sleep(ROOM_PAUSE);
+                }
+                put => return put.map_err(|refused| self.refusal(refused)),
+            }
+        }
     }
 
     fn request<T>(
@@ -389,7 +439,7 @@ impl<S: StateMachine> AsyncClient<S> {
     }
 
     /// Makes a request whose answer comes from the server. `put` queues it, without waking that.
-    pub(super) fn send_with<T>(
+    fn send_with<T>(
         &self,
         put: impl FnOnce(Completion<T>) -> Result<(), ClientError>,
     ) -> Pending<T> {
@@ -429,23 +479,37 @@ impl<S: StateMachine> AsyncClient<S> {
 
     /// Queues a call without waking the server.
     pub(crate) fn put(&self, call: Call<S>) -> Result<(), ClientError> {
-        let (call, error) = match self.handle.calls.put(call) {
-            Ok(()) => return Ok(()),
-            Err(TrySendError::Full((_, call))) => {
+        let put = self.handle.calls.put(call);
+        put.map_err(|refused| self.refusal(refused))
+    }
+
+    /// Returns the error for a call that was not queued, which then gets no other answer.
+    #[cold]
+    fn refusal(&self, refused: TrySendError<Addressed<S>>) -> ClientError {
+        let (call, error) = match refused {
+            TrySendError::Full((_, call)) => {
                 // The queue may be full of calls for which the server was never woken.
                 self.notify();
                 (call, ClientError::Overloaded)
             }
-            Err(TrySendError::Disconnected((_, call))) => (call, ClientError::Stopped),
+            TrySendError::Disconnected((_, call))
+                if self.handle.is_closed.load(Ordering::SeqCst) =>
+            {
+                (call, ClientError::Closed)
+            }
+            TrySendError::Disconnected((_, call)) => (call, ClientError::Stopped),
         };
-        if let Call::Request(_, waiter) | Call::InCluster(.., waiter) = call {
+        if let Call::Request(_, waiter)
+        | Call::Retried(_, waiter, _)
+        | Call::InCluster(.., waiter) = call
+        {
             waiter.forget();
         } else if let Call::Remote(_, done) = call {
             done.forget();
         } else if let Call::Status(answer) = call {
             answer.forget();
         }
-        Err(error)
+        error
     }
 
     /// Wakes the server.
@@ -460,4 +524,11 @@ impl<S: StateMachine> AsyncClient<S> {
             None => self.notify(),
         }
     }
+}
+
+/// Returns the waiter for a request whose answer `read` takes from its outcome.
+fn reading<T: Send + 'static, R>(
+    read: fn(AdminOutcome) -> T,
+) -> impl FnOnce(Completion<T>) -> Waiter<R> {
+    move |answer| Waiter::Admin(Completion::call(move |result| answer.end(result.map(read))))
 }

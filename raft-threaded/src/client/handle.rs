@@ -18,8 +18,8 @@ pub(crate) struct ServerHandle<S: StateMachine> {
     /// Counters of the ports for clients in other processes.
     pub(crate) counts: Arc<Counts>,
     pub(crate) feed: Arc<Feed>,
-    /// Whether the server has a list of peers, so that it can get a cluster without a call.
-    pub(crate) has_peer_list: Arc<AtomicBool>,
+    /// Whether a planned stop has closed `calls`.
+    pub(crate) is_closed: Arc<AtomicBool>,
 }
 
 impl<S: StateMachine> Clone for ServerHandle<S> {
@@ -29,7 +29,7 @@ impl<S: StateMachine> Clone for ServerHandle<S> {
             shared: self.shared.clone(),
             counts: Arc::clone(&self.counts),
             feed: Arc::clone(&self.feed),
-            has_peer_list: Arc::clone(&self.has_peer_list),
+            is_closed: Arc::clone(&self.is_closed),
         }
     }
 }

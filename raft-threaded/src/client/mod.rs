@@ -2,15 +2,13 @@
 
 mod admin;
 #[cfg(test)]
-mod counter;
+pub(crate) mod counter;
 pub(crate) mod feed;
 pub(crate) mod futures;
 pub(crate) mod handle;
 pub(crate) mod pending;
 pub(crate) mod processors;
 pub(crate) mod queue;
-pub(crate) mod session;
-mod session_pool;
 pub(crate) mod watch;
 
 use std::fmt;
@@ -22,7 +20,6 @@ use raft_core::{Consistency, Term};
 use crate::client::futures::AsyncClient;
 use crate::client::handle::ServerHandle;
 use crate::client::queue::Queue;
-use crate::client::session::Session;
 use crate::client::watch::Watch;
 use crate::error::ClientError;
 use crate::runtime::group::replies::Completion;
@@ -31,14 +28,19 @@ use crate::status::ServerStatus;
 /// A handle to a [`crate::Server`] in this process. Calls block, except [`Client::submit`], [`Client::queue`] and those of
 /// [`Client::to_async`].
 ///
-/// Any node accepts any call: a follower forwards it to the leader.
+/// Any node accepts any call: a follower forwards it to the leader. Commands and reads are repeated
+/// until they are answered or the [timeout](Client::with_timeout) has passed, by default 30 s, and a
+/// command takes effect at most once. [`Client::submit`], a [`Queue`], [`Client::propose_in`],
+/// [`Client::propose_in_term`] and administration make a single attempt.
+///
+/// Commands and queries are plain values: the calls add `Described` or `Serde`.
 pub struct Client<S: StateMachine> {
     pub(crate) requests: AsyncClient<S>,
 }
 
 impl<S: StateMachine> Clone for Client<S> {
     fn clone(&self) -> Self {
-        Self::new(self.requests.handle.clone())
+        Self::blocking(self.requests.clone())
     }
 }
 
@@ -50,9 +52,26 @@ impl<S: StateMachine> fmt::Debug for Client<S> {
 
 impl<S: StateMachine> Client<S> {
     pub(crate) const fn new(handle: ServerHandle<S>) -> Self {
-        let mut requests = AsyncClient::new(handle);
+        Self::blocking(AsyncClient::new(handle))
+    }
+
+    const fn blocking(mut requests: AsyncClient<S>) -> Self {
         requests.blocks = true;
         Self { requests }
+    }
+
+    /// Returns a client that repeats commands and reads for this long. Each of them returns by
+    /// then, also in the middle of an attempt.
+    #[must_use]
+    pub fn with_timeout(&self, timeout: Duration) -> Self {
+        Self::blocking(self.requests.with_timeout(timeout))
+    }
+
+    /// Returns a client that makes a single attempt at each request, which ends after the request
+    /// timeout. Its commands need no session, and fail while there is no leader.
+    #[must_use]
+    pub fn without_retries(&self) -> Self {
+        Self::blocking(self.requests.without_retries())
     }
 
     /// Returns a client whose requests can be awaited on any executor.
@@ -65,8 +84,9 @@ impl<S: StateMachine> Client<S> {
     ///
     /// # Errors
     ///
-    /// A rejected or superseded command had no effect. After `Unknown`, `ReplyLost` or `Stopped` it may have had one.
-    pub fn propose(&self, command: S::Command) -> Result<S::Reply, ClientError> {
+    /// After `Unknown` or `Stopped` the command may have taken effect, or may still do so. After
+    /// `ReplyLost` it took effect. After any other error it had none.
+    pub fn propose(&self, command: impl Into<S::Command>) -> Result<S::Reply, ClientError> {
         self.requests.propose(command).wait()
     }
 
@@ -79,12 +99,12 @@ impl<S: StateMachine> Client<S> {
     pub fn propose_in_term(
         &self,
         term: Term,
-        command: S::Command,
+        command: impl Into<S::Command>,
     ) -> Result<S::Reply, ClientError> {
         self.requests.propose_in_term(term, command).wait()
     }
 
-    /// Replicates a command without waiting. Calls `done` exactly once, with the state machine's reply or an error.
+    /// Makes a single attempt at a command, without waiting. Calls `done` exactly once, with the state machine's reply or an error.
     ///
     /// `done` runs on the thread that drives the server and stops the server until it returns; in a
     /// [`Network`](crate::Network) it stops all servers. It must therefore not block or wait for any of these
@@ -104,7 +124,7 @@ impl<S: StateMachine> Client<S> {
     /// let (replies, replied) = std::sync::mpsc::channel();
     /// for amount in 1..=10 {
     ///     let replies = replies.clone();
-    ///     client.submit(Serde(amount), move |reply| {
+    ///     client.submit(amount, move |reply| {
     ///         // The receiver is gone: nothing is left to do.
     ///         let _ = replies.send((amount, reply));
     ///     })?;
@@ -120,11 +140,12 @@ impl<S: StateMachine> Client<S> {
     ///
     /// If too many requests wait or the server has stopped. The command was not accepted and `done` is not called.
     /// The errors passed to `done` mean the same as those of [`Client::propose`].
-    pub fn submit<F>(&self, command: S::Command, done: F) -> Result<(), ClientError>
+    pub fn submit<F>(&self, command: impl Into<S::Command>, done: F) -> Result<(), ClientError>
     where
         F: FnOnce(Result<S::Reply, ClientError>) + Send + 'static,
     {
-        self.requests.put_command(command, Completion::call(done))?;
+        self.requests
+            .put_command(command.into(), Completion::call(done))?;
         self.requests.notify();
         Ok(())
     }
@@ -135,14 +156,7 @@ impl<S: StateMachine> Client<S> {
         Queue::new(self.clone())
     }
 
-    /// Creates a client that retries each command until it is answered or `timeout` has passed, and applies it at
-    /// most once.
-    #[must_use]
-    pub fn session(&self, timeout: Duration) -> Session<S> {
-        Session::new(self.clone().requests, timeout)
-    }
-
-    /// Opens a session, in which a retried command takes effect only once.
+    /// Opens a session, in which a command that you repeat yourself takes effect only once.
     ///
     /// # Errors
     ///
@@ -167,7 +181,11 @@ impl<S: StateMachine> Client<S> {
     ///
     /// After `Unknown`, `ReplyLost` or `Stopped` the same command may be sent again with the same serial number, to
     /// any node, until it is answered. After `SessionExpired` its outcome can no longer be determined.
-    pub fn propose_in(&self, serial: Serial, command: S::Command) -> Result<S::Reply, ClientError> {
+    pub fn propose_in(
+        &self,
+        serial: Serial,
+        command: impl Into<S::Command>,
+    ) -> Result<S::Reply, ClientError> {
         self.requests.propose_in(serial, command).wait()
     }
 
@@ -176,7 +194,7 @@ impl<S: StateMachine> Client<S> {
     /// # Errors
     ///
     /// A query has no effect, so it can be repeated after any error.
-    pub fn query(&self, query: S::Query) -> Result<S::Reply, ClientError> {
+    pub fn query(&self, query: impl Into<S::Query>) -> Result<S::Reply, ClientError> {
         self.query_with(Consistency::Linearizable, query)
     }
 
@@ -192,7 +210,7 @@ impl<S: StateMachine> Client<S> {
     pub fn query_with(
         &self,
         consistency: Consistency,
-        query: S::Query,
+        query: impl Into<S::Query>,
     ) -> Result<S::Reply, ClientError> {
         self.requests.query_with(consistency, query).wait()
     }
@@ -208,7 +226,7 @@ impl<S: StateMachine> Client<S> {
     ///
     /// If the server has stopped, is overloaded, belongs to no cluster, or has a state that is known to be wrong. Also if an
     /// earlier call of the state machine has lasted for the request timeout.
-    pub fn query_stale(&self, query: S::Query) -> Result<Stale<S::Reply>, ClientError> {
+    pub fn query_stale(&self, query: impl Into<S::Query>) -> Result<Stale<S::Reply>, ClientError> {
         self.requests.query_stale(query).wait()
     }
 
@@ -220,7 +238,7 @@ impl<S: StateMachine> Client<S> {
     /// As [`Client::query`].
     pub fn query_with_position(
         &self,
-        query: S::Query,
+        query: impl Into<S::Query>,
     ) -> Result<(S::Reply, Position), ClientError> {
         self.requests.query_with_position(query).wait()
     }

@@ -15,7 +15,8 @@ use crate::threads::slot::Outcome;
 /// The request is sent when it is made, not when this is first polled. Dropping this forgets the answer, not the
 /// request: a command may still take effect.
 ///
-/// Created by [`AsyncClient`](crate::AsyncClient) and [`AsyncRemoteClient`](crate::AsyncRemoteClient).
+/// Created by [`AsyncClient`](crate::AsyncClient), [`AsyncRemoteClient`](crate::AsyncRemoteClient), and the stop of a server
+/// or a host.
 #[must_use = "the answer says whether the request succeeded"]
 pub struct Pending<T, E = ClientError> {
     outcome: Arc<Outcome<T, E>>,

@@ -29,7 +29,7 @@ const UNTOLD_MAX: usize = 1_024;
 /// # {
 /// let mut queue = client.queue();
 /// for amount in 1..=10 {
-///     queue.submit(amount, Serde(amount))?;
+///     queue.submit(amount, amount)?;
 /// }
 /// while let Some((amount, reply)) = queue.wait() {
 ///     println!("{amount}: {}", reply?);
@@ -72,16 +72,22 @@ impl<S: StateMachine> Queue<S> {
         self.under_way
     }
 
-    /// Submits a command. The server starts with it at the latest when [`Queue::wait`] has to wait for a reply, or on
+    /// Submits a command for a single attempt. The server starts with it at the latest when [`Queue::wait`] has to wait for a reply, or on
     /// [`Queue::flush`]: call `flush` before other work.
     ///
     /// # Errors
     ///
     /// If too many requests wait or the server has stopped. The command was not accepted and will have no reply. Each
     /// accepted command gets one; its errors mean the same as those of [`Client::propose`].
-    pub fn submit(&mut self, token: u64, command: S::Command) -> Result<(), ClientError> {
+    pub fn submit(
+        &mut self,
+        token: u64,
+        command: impl Into<S::Command>,
+    ) -> Result<(), ClientError> {
         let completion = Completion::queued(token, Arc::clone(&self.replies));
-        self.client.requests.put_command(command, completion)?;
+        self.client
+            .requests
+            .put_command(command.into(), completion)?;
         self.under_way += 1;
         self.untold += 1;
         if self.untold >= UNTOLD_MAX {
@@ -163,7 +169,7 @@ mod tests {
             shared: None,
             counts: Arc::default(),
             feed: Arc::default(),
-            has_peer_list: Arc::default(),
+            is_closed: Arc::default(),
         };
         Subject {
             queue: Client::new(handle).queue(),

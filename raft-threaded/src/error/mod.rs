@@ -18,6 +18,7 @@ use raft_core::{ClusterId, HaltReason, Index, NodeId, Rejection, RestoreError};
 
 use crate::address::InvalidAddress;
 use crate::error::advice::Advised;
+use crate::error::peers::PeersError;
 use crate::error::retry::{Failure, Retry};
 use crate::membership::MoveError;
 use crate::os::disk_limit::{DiskLimit, explained};
@@ -147,6 +148,9 @@ pub enum StartError {
         /// The second node.
         second: NodeId,
     },
+    /// The list of peers in the options is invalid.
+    #[error(transparent)]
+    Peers(#[from] PeersError),
     /// The server cannot listen on an address.
     #[error("cannot listen on {address} for {purpose}: {error}{hint}", hint = hint(error))]
     Listen {
@@ -381,7 +385,7 @@ pub enum StopError {
     /// The program's code panicked, or the state machine reported an error: see [the guide](crate::guide::failures).
     #[error("{0}; the log is intact: remove the cause, and start the node with the same data")]
     Machine(Box<MachineFailure>),
-    /// The call was made on a thread of the server, which cannot wait for itself. The server stops afterwards.
+    /// The call was made on a thread of the server, which cannot wait for itself. A stop goes on.
     #[error("{WOULD_DEADLOCK}")]
     WouldDeadlock,
 }
@@ -398,6 +402,12 @@ pub enum ClientError {
     /// The server stopped before it answered: the outcome of a command is not known.
     #[error("the server stopped before it answered")]
     Stopped,
+    /// The server has begun a planned stop, and did not accept the request. Ask another one.
+    #[error("the server was told to stop, and takes no more requests")]
+    Closed,
+    /// The timeout of the client has passed before any attempt ended. The request had no effect.
+    #[error("nothing was done in time: the node, its leader or its state machine is too slow")]
+    TimedOut,
     /// The node belongs to no cluster.
     #[error(
         "node {node} is in no cluster yet: with a list of peers, its status says what it waits for; \
@@ -562,7 +572,8 @@ impl ClientError {
         self.to_string()
     }
 
-    /// Returns whether the request may be sent again. [`Client::session`](crate::Client::session) does so where it helps.
+    /// Returns whether the request may be sent again. A [`Client`](crate::Client) with retries has done so
+    /// for as long as it was allowed to.
     #[must_use]
     pub const fn retry(&self) -> Retry {
         Retry::after(self.failure())
@@ -573,7 +584,7 @@ impl ClientError {
     pub const fn failure(&self) -> Failure {
         match self {
             Self::Request(error) => Failure::of(error),
-            Self::Overloaded => Failure::NotDone,
+            Self::Overloaded | Self::Closed | Self::TimedOut => Failure::NotDone,
             Self::Stopped | Self::WouldDeadlock { sent: true } => Failure::Stopped,
             Self::NoCluster { .. } | Self::NotAMember { .. } | Self::Removed { .. } => {
                 Failure::NotHere

@@ -1,7 +1,7 @@
 //! Whether a failed request may be sent again. The rules of the clients are in `raft_core::remote`.
 
 pub(crate) use raft_core::remote::Failure;
-pub(crate) use raft_core::remote::internal::{Attempts, Next};
+pub(crate) use raft_core::remote::internal::Attempts;
 
 /// Whether a request may be sent again after an error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

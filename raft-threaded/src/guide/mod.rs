@@ -41,7 +41,6 @@ pub mod benchmarks_hosts {}
 /// [your-clients]: ../../../raft_sim/guide/programs/index.html#your-clients
 /// [`AsyncClient`]: crate::guide::embedding#async-programs
 /// [`AsyncRemoteClient`]: crate::AsyncRemoteClient
-/// [`AsyncSession`]: crate::AsyncSession
 /// [`Client`]: crate::guide::embedding#clients
 /// [`Engine`]: ../../../raft_core/guide/engine/index.html
 /// [`Groups`]: ../../../raft_core/guide/many_groups/index.html
@@ -58,7 +57,6 @@ pub mod benchmarks_hosts {}
 /// [`RemoteHosts`]: crate::guide::hosts#clients-in-other-processes
 /// [`Replica`]: raft_core::replica
 /// [`Server`]: crate::guide::embedding
-/// [`Session`]: crate::guide::embedding#sessions
 /// [`StateMachine`]: ../../../raft_core/guide/state_machine/index.html
 #[doc = ""]
 #[doc = include_str!("../../docs/choosing.md")]
@@ -85,6 +83,8 @@ pub mod choosing {}
 /// [reading-your-own-store]: ../../../raft_core/guide/reads/index.html#reading-your-own-store
 /// [reads]: ../../../raft_core/guide/reads/index.html
 /// [rolling_upgrade]: crate::guide::examples::rolling_upgrade
+/// [servers]: crate::guide::operating_hosts#servers
+/// [service]: crate::guide::service
 /// [service_registry]: crate::guide::examples::service_registry
 /// [sharded_store]: crate::guide::examples::sharded_store
 /// [speed]: ../../../raft_core/guide/state_machine/index.html#speed
@@ -94,7 +94,6 @@ pub mod choosing {}
 /// [simulated_client]: crate::guide::examples::simulated_client
 /// [tokio_client]: crate::guide::examples::tokio_client
 /// [tokio_member]: crate::guide::examples::tokio_member
-/// [`AsyncSession`]: crate::AsyncSession
 /// [`canonical_image`]: raft_core::replica::StateMachine::canonical_image
 /// [`Client`]: crate::Client
 /// [`Deadlines`]: raft_core::replica::Deadlines
@@ -266,6 +265,18 @@ pub mod options {}
 #[doc = ""]
 #[doc = include_str!("../../docs/remote-clients.md")]
 pub mod remote_clients {}
+
+/// [embedding]: crate::guide::embedding
+/// [encryption]: crate::guide::operations#certificates
+/// [forming]: ../../../raft_core/guide/forming/index.html#replace-a-lost-disk
+/// [hosts]: crate::guide::hosts
+/// [servers]: crate::guide::operating_hosts#servers
+/// [testing]: ../../../raft_sim/guide/testing/index.html
+/// [upgrades]: crate::guide::upgrades
+/// [`RemoteClient`]: crate::guide::remote_clients
+#[doc = ""]
+#[doc = include_str!("../../docs/service.md")]
+pub mod service {}
 
 /// [compatibility]: ../../../raft_core/guide/compatibility/index.html#finalizing-an-upgrade
 /// [rolling_upgrade]: crate::guide::examples::rolling_upgrade

@@ -8,11 +8,13 @@
 
 use std::ops::Bound;
 use std::path::Path;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use raft_core::groups::ReplicaId;
 use raft_core::replica::StateMachine;
-use raft_core::{Boot, ClusterId, GroupId, NodeId};
+use raft_core::{Boot, ClusterId, GroupId, NodeId, Span};
 
 use super::options::AddressForm;
 use crate::client::Client;
@@ -49,6 +51,8 @@ pub(crate) struct HostHandle<S: StateMachine> {
     pub(super) steps: Outlet<Step<S>>,
     /// Sends the calls of clients to their replicas.
     calls: Outlet<Addressed<S>>,
+    /// Whether a planned stop has closed `calls`.
+    is_closed: Arc<AtomicBool>,
     directory: Directory,
     /// Counters of the ports for clients in other processes.
     pub(crate) counts: Arc<Counts>,
@@ -67,6 +71,7 @@ impl<S: StateMachine> Clone for HostHandle<S> {
             closing: Arc::clone(&self.closing),
             steps: self.steps.clone(),
             calls: self.calls.clone(),
+            is_closed: Arc::clone(&self.is_closed),
             directory: Arc::clone(&self.directory),
             feeds: Arc::clone(&self.feeds),
             counts: Arc::clone(&self.counts),
@@ -78,6 +83,13 @@ impl<S: StateMachine> HostHandle<S> {
     /// Tells the host to stop after its present turn, and does not wait for that.
     pub(super) fn stop(&self) {
         self.steps.send(Box::new(|_, io| io.stop(Ok(()))));
+    }
+
+    /// Begins a planned stop, and does not wait for it. The transfers of leadership may take `limit`,
+    /// by default the request timeout.
+    pub(super) fn plan_stop(&self, limit: Option<Duration>) {
+        let limit = limit.map(Span::from);
+        self.steps.send(Box::new(move |_, io| io.plan_stop(limit)));
     }
 }
 
@@ -97,6 +109,7 @@ impl<S: SendMachine> HostHandle<S> {
             closing: Arc::default(),
             steps: replicas.steps.outlet.clone(),
             calls: replicas.calls.outlet.clone(),
+            is_closed: Arc::clone(&replicas.is_closed),
             directory: Arc::clone(&replicas.directory),
             counts: Arc::default(),
             feeds: Arc::default(),
@@ -132,7 +145,7 @@ impl<S: SendMachine> HostHandle<S> {
             shared: None,
             counts: Arc::clone(&self.counts),
             feed,
-            has_peer_list: Arc::default(),
+            is_closed: Arc::clone(&self.is_closed),
         }))
     }
 

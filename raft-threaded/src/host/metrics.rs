@@ -4,30 +4,47 @@
 
 use std::fmt;
 use std::net::SocketAddr;
+use std::sync::{Arc, OnceLock};
 use std::task::Poll;
 
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 use prometheus_client::metrics::MetricType::{Counter, Gauge};
+use prometheus_client::registry::Registry;
 use raft_core::replica::StateMachine;
 
 use super::Host;
+use super::handle::HostHandle;
 use crate::error::StartError;
 use crate::metrics::prometheus::{encode_expiries, encode_plain, encode_syncs};
-use crate::metrics::{Report, readiness::Reads, serve};
+use crate::metrics::{Report, readiness::Reads, register, serve};
+use crate::ports::Ports;
+use crate::runtime::group::SendMachine;
 use crate::status::host::HostStatus;
 
 impl<S: StateMachine<Command: Send, Query: Send, Reply: Send> + Send + 'static> Host<S> {
-    /// Serves `/metrics`, `/health` and `/ready` until the process ends, as [`serve_metrics`](crate::serve_metrics) does for a
-    /// server. The host is ready unless it has replicas and none serves clients. Once it has stopped, all paths return 503.
-    ///
-    /// # Errors
-    ///
-    /// If the address is in use.
-    pub fn serve_metrics(&self, address: SocketAddr) -> Result<SocketAddr, StartError> {
+    /// Adds the metrics of this host to a registry of your program, as
+    /// [`Server::register_metrics`](crate::Server::register_metrics).
+    pub fn register_metrics(&self, registry: &mut Registry) {
         let handle = self.handle.clone();
-        serve(address, move || handle.status().map(Metrics), None)
+        register(registry, move || handle.status().map(Metrics));
     }
+}
+
+/// Opens the port for metrics, which asks the handle once the start has provided it.
+pub(super) fn open_port<S: SendMachine>(
+    ports: &Ports,
+    address: SocketAddr,
+    handle: &Arc<OnceLock<HostHandle<S>>>,
+) -> Result<(), StartError> {
+    let handle = Arc::clone(handle);
+    serve(
+        ports,
+        address,
+        move || handle.get()?.status().map(Metrics),
+        None,
+    )
+    .map(drop)
 }
 
 /// The status of a host, as the source of its metrics and health checks.

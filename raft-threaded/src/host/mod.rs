@@ -13,11 +13,9 @@ mod operations;
 pub(crate) mod options;
 pub(crate) mod start;
 
-use std::convert::Infallible;
 use std::fmt;
 use std::path::Path;
 use std::sync::Arc;
-use std::thread::JoinHandle;
 use std::time::Duration;
 
 use raft_core::groups::GroupsInput;
@@ -27,17 +25,15 @@ use raft_core::{ClusterId, GroupId, NodeId};
 use self::admin::HostAdmin;
 use self::handle::HostHandle;
 use crate::client::Client;
+use crate::client::pending::Pending;
 use crate::error::host::HostError;
 use crate::error::{ClientError, StopError};
 use crate::membership::Force;
 use crate::os::random::random;
-use crate::ports::Ports;
+use crate::running::Running;
 use crate::runtime::leadership::LeadershipEvents;
-use crate::runtime::main_loop::StopFlag;
-use crate::runtime::main_loop::threads::Threads;
 use crate::status::host::{GroupStatus, HostStatus};
 use crate::storage::folder::recordings::save_recording;
-use crate::threads::channel::{Receiver, RecvTimeoutError};
 
 /// A process with replicas of many groups. [The guide](crate::guide::hosts) shows how to use and operate it.
 ///
@@ -55,33 +51,18 @@ use crate::threads::channel::{Receiver, RecvTimeoutError};
 /// | monitor | [`Host::id`], [`Host::status`], [`Host::groups`] |
 #[cfg_attr(
     feature = "metrics",
-    doc = "| serve metrics and health checks | [`Host::serve_metrics`] |"
+    doc = "| export metrics | [`HostOptions::metrics`](crate::HostOptions::metrics), [`Host::register_metrics`] |"
 )]
 /// | investigate a failure | [`Host::record`], [`Host::save_recording`] |
-/// | stop | [`Host::shutdown`], [`Host::stopper`], [`Host::wait`], [`Host::is_stopped`] |
+/// | stop | [`Host::shutdown`], [`Host::stop`], [`Host::stopper`] |
+/// | learn of its end | [`Host::wait`], [`Host::stopped`], [`Host::is_stopped`] |
 ///
-/// Threads can share it. Dropping it shuts it down cleanly, like [`Host::shutdown`].
+/// Threads can share it. Dropping it closes the log at once, as dropping a [`Server`](crate::Server) does.
 ///
 /// The guide has [an example](crate::guide::hosts#start).
 pub struct Host<S: StateMachine> {
     pub(crate) handle: HostHandle<S>,
-    pub(crate) ports: Ports,
-    /// `None` once the threads were joined.
-    running: Option<Running>,
-}
-
-/// The threads of a host.
-struct Running {
-    /// Receives the result when the main loop has ended.
-    ended: Receiver<Result<(), StopError>>,
-    stopped: StopFlag,
-    /// The threads that take turns in driving the main loop.
-    threads: Threads,
-    log: JoinHandle<()>,
-    /// Disconnected when the threads of the pools have ended.
-    pools_ended: Receiver<Infallible>,
-    /// How long to wait for that. A state machine that hangs keeps its thread for ever.
-    pools_timeout: Duration,
+    pub(crate) running: Running,
 }
 
 impl<S> Host<S>
@@ -238,7 +219,7 @@ where
 
     /// Returns a client of this host's replica of a group. The call is cheap, and allowed in callbacks.
     ///
-    /// Once that replica has halted or is deleted, the client returns [`ClientError::Stopped`], even if the host gets another one.
+    /// Its requests wait while a new replica becomes a member. Once that replica has halted or is deleted, the client returns [`ClientError::Stopped`], even if the host gets another one.
     ///
     /// # Errors
     ///
@@ -300,78 +281,52 @@ where
         save_recording(to, &pieces).map_err(|error| HostError::Recording(error.to_string()))
     }
 
-    /// Returns whether the host has stopped on its own; [`Host::wait`] returns the reason.
-    #[must_use]
-    pub fn is_stopped(&self) -> bool {
-        self.running
-            .as_ref()
-            .is_none_or(|running| running.stopped.is_set())
-    }
-
-    /// Returns a function that stops the host from any thread, for example on a signal, while another thread waits in
-    /// [`Host::wait`]. It first transfers the leadership of its groups, for at most `limit`, so that their clients need not wait
-    /// for elections.
-    pub fn stopper(&self, limit: Duration) -> Box<dyn Fn() + Send> {
-        let handle = self.handle.clone();
-        Box::new(move || {
-            // The log has the result. After an error, the host has stopped, or this is one of its own threads.
-            match handle.hand_over(limit) {
-                Ok(_) => handle.stop_soon(),
-                Err(_) => handle.stop(),
-            }
-        })
-    }
-
-    /// Shuts down cleanly: acknowledged commands are durable, and the log is closed. The groups that this host leads hold
-    /// elections; [`Host::stopper`] transfers their leadership first.
+    /// Stops the host as planned, as [`Server::shutdown`](crate::Server::shutdown) stops a server:
+    /// it transfers the leadership of its groups, and finishes the requests of their clients.
     ///
     /// # Errors
     ///
     /// As [`Server::shutdown`](crate::Server::shutdown).
-    pub fn shutdown(mut self) -> Result<(), StopError> {
-        self.handle.stop();
-        self.join()
+    pub fn shutdown(&self) -> Result<(), StopError> {
+        self.stop().wait()
     }
 
-    /// Waits until the host stops, which a [stopper](Host::stopper), an administrator or a failure of its log causes.
+    /// Begins the same stop as [`Host::shutdown`], and returns its result as a future.
+    pub fn stop(&self) -> Pending<(), StopError> {
+        self.handle.plan_stop(None);
+        self.stopped()
+    }
+
+    /// Returns a function that calls [`Host::shutdown`], for a thread that cannot borrow the host,
+    /// such as a signal handler's. The transfers may take `limit` instead of the request timeout.
+    /// [`Host::wait`] returns the result.
+    pub fn stopper(&self, limit: Duration) -> Box<dyn Fn() + Send> {
+        let handle = self.handle.clone();
+        let stopped = self.running.waiter();
+        Box::new(move || {
+            handle.plan_stop(Some(limit));
+            let _ = stopped().wait();
+        })
+    }
+
+    /// Returns whether the host has stopped; [`Host::wait`] returns the reason.
+    #[must_use]
+    pub fn is_stopped(&self) -> bool {
+        self.running.is_stopped()
+    }
+
+    /// Waits until the host stops, which another thread, an administrator or a failure of its log causes.
     ///
     /// # Errors
     ///
     /// The reason why it stopped.
-    pub fn wait(mut self) -> Result<(), StopError> {
-        self.join()
+    pub fn wait(&self) -> Result<(), StopError> {
+        self.stopped().wait()
     }
-}
 
-impl<S: StateMachine> Host<S> {
-    /// Waits until the threads of the host have ended, and closes its ports. Returns the reason for the stop, or else the failure of
-    /// a thread to end. A second call returns `Ok`.
-    fn join(&mut self) -> Result<(), StopError> {
-        let Some(running) = self.running.take() else {
-            return Ok(());
-        };
-        if self.handle.steps.service().would_deadlock() {
-            // A callback or a state machine of this host would wait for itself. The threads end by themselves.
-            self.ports.close();
-            return Err(StopError::WouldDeadlock);
-        }
-
-        // The main loop always sends a result, unless its thread has panicked.
-        let panicked = |thread| StopError::Panicked { thread };
-        let result = running.ended.recv().unwrap_or(Err(panicked("replica")));
-        let have_direct_calls_ended = running.threads.join();
-        // The ports close after the main loop, so that they still send the last answers.
-        self.ports.close();
-        running.log.join().map_err(|_| panicked("log"))?;
-
-        // A state machine may hang on a thread that has driven the host, or in a pool. An earlier error takes precedence.
-        if !have_direct_calls_ended {
-            return result.and(Err(StopError::MachineHangs));
-        }
-        match running.pools_ended.recv_timeout(running.pools_timeout) {
-            Err(RecvTimeoutError::Timeout) => result.and(Err(StopError::MachineHangs)),
-            Err(RecvTimeoutError::Disconnected) => result,
-        }
+    /// Returns the result of [`Host::wait`] as a future.
+    pub fn stopped(&self) -> Pending<(), StopError> {
+        self.running.stopped()
     }
 }
 
@@ -387,6 +342,6 @@ impl<S: StateMachine> Drop for Host<S> {
     fn drop(&mut self) {
         self.handle.stop();
         // There is no caller to report an error to.
-        let _ = self.join();
+        let _ = self.running.stopped().wait();
     }
 }

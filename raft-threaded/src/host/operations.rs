@@ -213,6 +213,8 @@ impl<S: SendMachine> HostHandle<S> {
         mut progress: impl FnMut(&Report) -> ControlFlow<()>,
     ) -> Result<Report, AdminError> {
         let (done, ended) = bounded(1);
+        // The channel has room for the result, and this thread may have given up.
+        let done = Box::new(move |result| drop(done.try_send(result)));
         let begun = self.call(move |replicas, io| replicas.begin_procedure(io, procedure, done));
         let request = begun.map_err(HostError::from)?;
         let _cancel_on_drop = CancelOnDrop {
@@ -254,7 +256,7 @@ impl<S: SendMachine> HostHandle<S> {
     pub(crate) fn stop_soon(&self) {
         // The new leaders may need the votes of this host, and other hosts get back the requests that they have forwarded.
         clock::sleep(GOODBYE);
-        self.stop();
+        self.plan_stop(Some(Duration::ZERO));
     }
 }
 

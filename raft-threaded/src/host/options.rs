@@ -16,6 +16,7 @@ use crate::net::security::Credentials;
 #[cfg(feature = "tls")]
 use crate::net::tls::{Secret, TlsOptions};
 use crate::runtime::hosted::DeletionHook;
+use crate::storage::snapshots::SNAPSHOT_DISTANCE_FACTOR;
 
 /// The data folder, addresses and tunables of a [`Host`](crate::Host).
 #[derive(Clone, Debug)]
@@ -48,14 +49,23 @@ pub struct HostOptions {
     ///
     /// Default: false.
     pub trusts_network: bool,
+    /// The address of an HTTP port for metrics and probes, as
+    /// [`ServerOptions::metrics`](crate::ServerOptions::metrics). The host is ready unless it has
+    /// replicas and none serves clients.
+    ///
+    /// Default: none.
+    #[cfg(feature = "metrics")]
+    pub metrics: Option<SocketAddr>,
     /// Tunables of each replica; times are in nanoseconds.
     pub node: Options,
     /// The budgets that all replicas share. The host sets `pulse_interval` and `link_timeout` to the heartbeat interval and the
     /// election timeout of `node`, which should be the same on all hosts.
+    ///
+    /// Default: a `snapshot_distance_factor` of 2, as for a server.
     pub groups: GroupsOptions,
     /// Tunables of the log.
     pub log: SharedWalOptions,
-    /// The interval at which the members of each group [compare their states](crate::Server::compare_states).
+    /// The interval at which the members of each group [compare their states](crate::ServerOptions::compare_interval).
     ///
     /// Default 0, which means never, because each comparison wakes an idle group.
     pub compare_interval: Duration,
@@ -77,6 +87,8 @@ impl HostOptions {
         hosts: impl IntoIterator<Item = (NodeId, String)>,
     ) -> Self {
         let HostList { hosts, repeated } = collect_hosts(hosts);
+        let mut groups = GroupsOptions::default();
+        groups.snapshot_distance_factor = SNAPSHOT_DISTANCE_FACTOR;
         Self {
             data: data.into(),
             listen,
@@ -87,8 +99,10 @@ impl HostOptions {
             #[cfg(feature = "tls")]
             tls: None,
             trusts_network: false,
+            #[cfg(feature = "metrics")]
+            metrics: None,
             node: Options::default(),
-            groups: GroupsOptions::default(),
+            groups,
             log: SharedWalOptions::default(),
             compare_interval: Duration::ZERO,
             event_bytes_max: 256 << 10,

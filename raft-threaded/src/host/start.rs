@@ -1,12 +1,12 @@
 //! The data folder of a host, and its start.
 //!
-//! This code runs on the caller's thread, which owns the replicas until `threads::start` hands them to the driving thread. A store
+//! This code runs on the caller's thread, which owns the replicas until `Running::start` hands them to the driving thread. A store
 //! is the durable state of one replica, and the boot number counts the starts of the host.
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use mio::Registry;
@@ -17,31 +17,32 @@ use raft_core::wal::{RecoveryError, SharedWal};
 use raft_core::{ClusterId, GroupId, NodeId, RestoreError, Span, Versions};
 use tracing::{info, warn};
 
+use super::Host;
 use super::handle::HostHandle;
 use super::options::{AddressForm, HostOptions};
-use super::{Host, Running};
 use crate::error::StartError;
 use crate::net::listener::{Listener, listen};
 use crate::net::security::Security;
 use crate::os::clock;
 use crate::os::random::random;
 use crate::ports::Ports;
+use crate::running::{Parts, Running, Workers};
 use crate::runtime::hosted::{Replicas, Setup, call_limits};
 use crate::runtime::main_loop::io::Io;
-use crate::runtime::main_loop::{LOG_EVENTS_WAITING, MainLoop, TCP_TOKENS, poller, threads};
+use crate::runtime::main_loop::{LOG_EVENTS_WAITING, TCP_TOKENS, poller};
 use crate::runtime::resources::Resources;
 use crate::storage::disk::file::FileDisk;
 use crate::storage::folder::closed_mark::is_marked;
 use crate::storage::folder::hosts_file::{HostsFile, StoredHosts};
 use crate::storage::folder::snapshot_folders::{SNAPSHOTS, remove_leftovers};
 use crate::storage::folder::{check_unused, open, recovery};
+use crate::storage::log::shared;
 use crate::storage::log::writer::LogEvent;
-use crate::storage::log::{shared, writer};
 use crate::storage::usage::Changes;
 use crate::storage::usage::disk::DiskGauge;
 use crate::storage::usage::log::LogGauge;
+use crate::threads::channel;
 use crate::threads::inbox::{Outlet, Wakeup, inbox};
-use crate::threads::{channel, spawn};
 use crate::transport::custom::CustomTransport;
 use crate::transport::handshake::host_identity;
 use crate::transport::tcp::Tcp;
@@ -228,6 +229,11 @@ where
         // Listen before opening the log: a start that fails because the port is in use must not consume a boot number.
         let mut ports = Ports::new(security.clone());
         let endpoint = medium.bind(&options, &mut ports)?;
+        let monitored = Arc::new(OnceLock::new());
+        #[cfg(feature = "metrics")]
+        if let Some(address) = options.metrics {
+            super::metrics::open_port(&ports, address, &monitored)?;
+        }
 
         FileDisk::log_sync_method();
         let (wal, stores) = SharedWal::recover(disk.clone(), options.log).map_err(unusable)?;
@@ -252,7 +258,7 @@ where
         let changes = Arc::new(Changes::new(&wal));
         let setup = setup(&options, &own, machine, &disk, &changes);
         // The threads of the pools keep these two until the last one ends. The disk keeps the folder locked while a state machine,
-        // which can have files there, may be called. The channel tells `Host::join` of that end.
+        // which can have files there, may be called. The channel tells `Running` of that end.
         let (pools_alive, pools_ended) = channel::bounded(0);
         let mut replicas = Replicas::new(
             groups,
@@ -270,39 +276,29 @@ where
         let (log_outlet, log_events) = inbox(LOG_EVENTS_WAITING, &wakeup);
         let log_gauge = LogGauge::new(Arc::clone(&changes), &options.log);
         let resources = watch_resources(&options, &disk, changes, security, log_outlet.clone());
-        let mut io = Io::new(registry, transport, resources);
+        let mut io = Io::new(registry, transport, resources, options.node.request_timeout);
         replicas.restore_hosts(&mut io, stored, hosts);
         // A host has to start on a full disk, too. A pool then reports the error, and tries again.
         let _ = replicas.hosts_file.flush();
         let handle = HostHandle::new(&replicas, &own, &options.data, address_form);
 
-        // The log has a thread of its own, which takes its jobs from the main loop.
-        let (jobs, taken) = writer::queue();
-        let replicas = Box::new(replicas);
-        let main_loop = MainLoop::new(io, (Box::new(jobs), log_events), replicas, &wakeup);
-        let data = disk.clone();
-        let log = spawn("raft-log", move || {
-            shared::run(wal, &taken, log_outlet, log_gauge, data)
-        });
-        let log = log.map_err(StartError::system("cannot start the log thread"))?;
-        let stopped = main_loop.stop_flag();
-        let (ended, threads) =
-            threads::start(main_loop, poll, wakeup, call_limits(&options.node), disk)
-                .map_err(StartError::system("cannot start the replica thread"))?;
-
-        let running = Some(Running {
-            ended,
-            stopped,
-            threads,
-            log,
-            pools_ended,
-            pools_timeout: Duration::from(options.node.request_timeout),
-        });
-        Ok(Self {
-            handle,
-            ports,
-            running,
-        })
+        let parts = Parts {
+            io,
+            replicas: Box::new(replicas),
+            log_events,
+            poll,
+            wakeup,
+            limits: call_limits(&options.node),
+            disk: disk.clone(),
+            workers: Workers::Pools {
+                ended: pools_ended,
+                timeout: Duration::from(options.node.request_timeout),
+            },
+        };
+        let write_log = move |jobs: &_| shared::run(wal, jobs, log_outlet, log_gauge, disk);
+        let running = Running::start(parts, ports, write_log)?;
+        monitored.get_or_init(|| handle.clone());
+        Ok(Self { handle, running })
     }
 }
 

@@ -4,6 +4,8 @@
 
 use std::io::{self, Read, Write};
 use std::net::Shutdown;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use mio::net::TcpStream;
@@ -15,6 +17,7 @@ use super::{REQUEST_BYTES_MAX, Report, Responder, Response};
 use crate::net::listener::Listener;
 use crate::net::stream::non_blocking;
 use crate::os::clock;
+use crate::threads::inbox::Wakeup;
 
 const CONNECTIONS_MAX: usize = 64;
 /// The number of connections that the system queues. A connection beyond it is delayed by a second.
@@ -65,9 +68,13 @@ impl Connections {
         })
     }
 
-    pub(super) fn serve(mut self, mut responder: Responder<impl Report>) {
+    pub(super) fn wakeup(&self) -> io::Result<Arc<Wakeup>> {
+        Wakeup::new(self.poll.registry(), ANY)
+    }
+
+    pub(super) fn serve(mut self, mut responder: Responder<impl Report>, stopping: &AtomicBool) {
         let mut events = Events::with_capacity(CONNECTIONS_MAX);
-        loop {
+        while !stopping.load(Ordering::SeqCst) {
             let is_idle = self.open.is_empty() && !self.accept_failed;
             let timeout = (!is_idle).then_some(Duration::from(TICK));
             // After an interruption, the round only finds nothing to do.

@@ -5,19 +5,27 @@
 mod connections;
 pub(crate) mod prometheus;
 pub(crate) mod readiness;
+#[cfg(test)]
+mod tests;
 
+use std::fmt;
 use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::task::{Poll, ready};
 
 use prometheus_client::collector::Collector;
+use prometheus_client::encoding::DescriptorEncoder;
+use prometheus_client::registry::Registry;
+use tracing::info;
 
-use crate::error::{ClientError, StartError};
+use crate::error::StartError;
 use crate::metrics::connections::Connections;
-use crate::metrics::prometheus::{Format, Metrics};
+use crate::metrics::prometheus::{Format, Metrics, PREFIX};
 use crate::metrics::readiness::{Reads, caveat, why_no_read, why_not_ready};
 use crate::net::listener::listen;
 use crate::os::clock;
-use crate::status::ServerStatus;
+use crate::ports::{Open, Ports};
 use crate::threads::spawn;
 
 const REQUEST_BYTES_MAX: usize = 8 << 10;
@@ -25,63 +33,12 @@ const HEADERS_MAX: usize = 64;
 
 const TEXT: &str = "text/plain; charset=utf-8";
 
-/// Serves metrics and health checks over HTTP, and returns the address that it listens on. The listener is closed
-/// when the process ends.
+/// Serves `/metrics`, `/health` and `/ready` until `ports` are closed, and returns the address.
 ///
-/// - `GET /metrics` returns metrics in the text format of Prometheus, or in that of OpenMetrics if the request's
-///   `Accept` header prefers it.
-/// - `GET /health` returns 200, unless the server hangs or has stopped.
-/// - `GET /ready` returns 200 while none of the node's [troubles](ServerStatus::troubles)
-///   [prevents service](crate::HealthIssue::prevents_service). Otherwise it returns 503 with the reason.
-///   [`serve_metrics_with_reads`] also proves it.
-///
-/// `ask` returns the status, for example from [`crate::Server::status`], or `None` while the server
-/// does not run. Once it has returned a status, `None` means that the server has stopped. Its first
-/// call is on the caller's thread.
-///
-/// # Errors
-///
-/// If the address is in use.
-pub fn serve_metrics(
-    address: SocketAddr,
-    ask: impl Fn() -> Option<ServerStatus> + Send + 'static,
-) -> Result<SocketAddr, StartError> {
-    serve(address, move || ask().map(Metrics), None)
-}
-
-/// Like [`serve_metrics`], but `GET /ready` also performs a linearizable read, and returns 503 if that fails or takes
-/// longer than a second. A node that has started again is therefore ready once it has caught up.
-///
-/// `read` performs a cheap query with [`crate::Client::query`]. It is called at most once per second, and again if it
-/// fails. Probes in between get the latest result.
-///
-/// ```no_run
-/// # use raft_core::replica::StateMachine;
-/// # use raft_threaded::{Server, StartError, serve_metrics_with_reads};
-/// # fn serve<S>(server: &Server<S>) -> Result<(), StartError>
-/// # where
-/// #     S: StateMachine<Command: Send, Query = (), Reply: Send> + Send + 'static,
-/// # {
-/// let (asked, read) = (server.client(), server.client());
-/// let address = "0.0.0.0:9121".parse().unwrap();
-/// serve_metrics_with_reads(address, move || asked.status(), move || read.query(()).map(drop))?;
-/// # Ok(())
-/// # }
-/// ```
-///
-/// # Errors
-///
-/// If the address is in use.
-pub fn serve_metrics_with_reads(
-    address: SocketAddr,
-    ask: impl Fn() -> Option<ServerStatus> + Send + 'static,
-    read: impl Fn() -> Result<(), ClientError> + Send + 'static,
-) -> Result<SocketAddr, StartError> {
-    let reads = Reads::start(read)?;
-    serve(address, move || ask().map(Metrics), Some(reads))
-}
-
+/// `ask` returns the status, or `None` before the start and after the stop. With `reads`, a
+/// linearizable read has to prove the readiness.
 pub(crate) fn serve<R: Report>(
+    ports: &Ports,
     address: SocketAddr,
     ask: impl Fn() -> Option<R> + Send + 'static,
     reads: Option<Reads>,
@@ -95,10 +52,43 @@ pub(crate) fn serve<R: Report>(
     };
     let started = listener.local_addr().and_then(|address| {
         let connections = Connections::new(listener)?;
-        spawn("raft-metrics", move || connections.serve(responder))?;
+        let wakeup = connections.wakeup()?;
+        let stopping = Arc::new(AtomicBool::new(false));
+        let is_stopping = Arc::clone(&stopping);
+        let serve = move || connections.serve(responder, &is_stopping);
+        ports.add(Open {
+            stopping,
+            wakeup,
+            thread: spawn("raft-metrics", serve)?,
+        });
+        info!(%address, "answering GET /metrics, /health and /ready");
         Ok(address)
     });
     started.map_err(StartError::system("cannot start the metrics thread"))
+}
+
+/// Adds metrics to a registry of the program. `ask` returns them for each scrape, unless the server
+/// has stopped.
+pub(crate) fn register<R: Report>(
+    registry: &mut Registry,
+    ask: impl Fn() -> Option<R> + Send + Sync + 'static,
+) {
+    let registry = registry.sub_registry_with_prefix(PREFIX);
+    registry.register_collector(Box::new(Live(Box::new(ask))));
+}
+
+struct Live<R>(Box<dyn Fn() -> Option<R> + Send + Sync>);
+
+impl<R> fmt::Debug for Live<R> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Live").finish_non_exhaustive()
+    }
+}
+
+impl<R: Report> Collector for Live<R> {
+    fn encode(&self, encoder: DescriptorEncoder) -> fmt::Result {
+        (self.0)().map_or(Ok(()), |metrics| metrics.encode(encoder))
+    }
 }
 
 /// The status of a server or a host, with its metrics.

@@ -15,6 +15,9 @@ use crate::status::health::HealthIssue;
 use crate::status::log_stats::SyncTimes;
 use crate::status::{CertificateStatus, MemberStatus, ServerStatus};
 
+/// The first word of the name of each metric.
+pub(super) const PREFIX: &str = "raft";
+
 /// A format for metrics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Format {
@@ -67,7 +70,7 @@ impl Format {
     }
 
     pub(crate) fn encode(self, metrics: impl Collector) -> String {
-        let mut registry = Registry::with_prefix("raft");
+        let mut registry = Registry::with_prefix(PREFIX);
         registry.register_collector(Box::new(metrics));
         let mut encoded = String::new();
         let written = prometheus_client::encoding::text::encode(&mut encoded, &registry);
@@ -241,7 +244,7 @@ const fn is_refused(certificates: &CertificateStatus, status: &ServerStatus) -> 
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct Metrics(pub(super) ServerStatus);
+pub(crate) struct Metrics(pub(crate) ServerStatus);
 
 impl Collector for Metrics {
     fn encode(&self, mut encoder: DescriptorEncoder) -> fmt::Result {

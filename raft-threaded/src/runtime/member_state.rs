@@ -18,6 +18,16 @@ pub(crate) fn name(status: &Status<'_>, now: Time) -> &'static str {
     }
 }
 
+/// Returns whether a node that is no member may be about to become one.
+pub(crate) fn may_be_joining(status: &Status<'_>, now: Time) -> bool {
+    match MembershipState::of(status, now, ABANDONED_AFTER) {
+        MembershipState::Waiting | MembershipState::Joining => true,
+        // After a restart, a joiner has not heard its leader yet.
+        MembershipState::Outside => !status.was_member(),
+        MembershipState::Member | MembershipState::RemovedBy(_) => false,
+    }
+}
+
 /// Returns the error that requests get because the node is no member, or `None` if it is one.
 #[must_use]
 pub fn refusal(status: &Status<'_>, now: Time) -> Option<ClientError> {

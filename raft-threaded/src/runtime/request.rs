@@ -1,7 +1,7 @@
 //! Requests to a replica, and their answers. Clients in this process and [fronts](crate::front) use the same ones.
 
 use bytes::Bytes;
-use raft_core::replica::{Position, Serial, SessionId, Setting, Stale, StateMachine};
+use raft_core::replica::{Position, Serial, SessionId, Stale, StateMachine};
 use raft_core::wal::{Chunk, SnapshotError};
 use raft_core::{
     ClusterId, Consistency, EntryId, MemberChange, MembershipChange, NodeId, Outcome, RequestId,
@@ -147,8 +147,6 @@ pub enum LocalOp {
     Record,
     /// Return the attachment with this number: the history, or a recording that the node has saved.
     History(usize),
-    /// Change a setting of this server.
-    Set(Setting),
 }
 
 impl MemberOp {
@@ -203,6 +201,4 @@ pub enum AdminOutcome {
     Recorded(Vec<Bytes>),
     /// The answer to [`Request::Position`] or [`Request::ReadBarrier`].
     Position(Position),
-    /// A setting of this server was changed.
-    Set,
 }

@@ -51,6 +51,10 @@ impl<W> RequestMap<W> {
         self.late.is_empty() && self.early.is_empty()
     }
 
+    pub(crate) fn values(&self) -> impl Iterator<Item = &W> {
+        self.early.values().chain(self.late.iter().flatten())
+    }
+
     pub(crate) fn is_first_waiting(&self) -> bool {
         self.late.front().is_some_and(Option::is_some)
     }

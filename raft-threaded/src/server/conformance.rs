@@ -120,9 +120,9 @@ impl Writer {
     // Only programs that run the check compile a client for `Journal`.
     #[inline]
     fn write(&mut self, client: &Client<Journal>, lengths: &[usize]) {
-        let mut session = client.session(STEP_TIMEOUT);
+        let client = client.with_timeout(STEP_TIMEOUT);
         for length in lengths {
-            match session.propose(&Bytes::from(vec![7; *length])) {
+            match client.propose(Bytes::from(vec![7; *length])) {
                 Ok(_) | Err(ClientError::Request(RequestError::ReplyLost(_))) => {}
                 Err(error) => panic!("this transport fails: a command is not replicated: {error}"),
             }
@@ -134,7 +134,9 @@ impl Writer {
 // Only programs that run the check compile a client for `Journal`.
 #[inline]
 fn expect(server: &Server<Journal>, journal: &[usize]) {
-    let found = until("a query is not answered", || server.client().query(()).ok());
+    let found = server.client().with_timeout(STEP_TIMEOUT).query(());
+    let found = found
+        .unwrap_or_else(|error| panic!("this transport fails: a query is not answered: {error}"));
     assert_eq!(found, journal, "a server has other data than was written");
 }
 

@@ -3,28 +3,30 @@
 use std::fmt;
 use std::io::ErrorKind;
 use std::sync::Arc;
+use std::time::Duration;
 
 use mio::Registry;
-use raft_core::replica::StateMachine;
+use raft_core::replica::{ReplicaOptions, StateMachine};
 use raft_core::wal::{Disk, RecoveryError, Wal, WalOptions};
 use raft_core::{Boot, ClusterId, Configuration, NodeId, Options, RestoreError};
 
 use crate::error::StartError;
 use crate::os::random::random;
-use crate::ports::Ports;
+use crate::running::{Running, Workers};
 use crate::runtime::front::NoFront;
 use crate::runtime::main_loop::io::Io;
-use crate::runtime::main_loop::shared::{Entry, SharedThread};
+use crate::runtime::main_loop::shared::SharedThread;
 use crate::runtime::main_loop::{LOG_EVENTS_WAITING, MainLoop, poller};
 use crate::runtime::resources::Resources;
+use crate::server::Server;
 use crate::server::start::{Files, start_engine, versions};
-use crate::server::{Driver, Server};
 use crate::storage::disk::memory::MemoryDisk;
 use crate::storage::identity::new_member;
 use crate::storage::log::InlineLog;
 use crate::storage::log::writer::LogWork;
+use crate::storage::snapshots::SNAPSHOT_DISTANCE_FACTOR;
 use crate::threads::serving::{Service, WOULD_DEADLOCK};
-use crate::threads::{channel, inbox, spawn};
+use crate::threads::{inbox, spawn};
 use crate::transport::Introduction;
 use crate::transport::in_process::{Exchange, address_of};
 
@@ -42,7 +44,6 @@ use crate::transport::in_process::{Exchange, address_of};
 ///
 /// ```
 /// use raft_core::NodeId;
-/// # use raft_core::replica::Serde;
 /// use raft_threaded::{Network, NetworkOptions, Server};
 /// # mod counter { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/client/counter.rs")); }
 /// # use counter::Counter;
@@ -53,9 +54,7 @@ use crate::transport::in_process::{Exchange, address_of};
 /// for disk in Network::init(&[NodeId(1), NodeId(2), NodeId(3)])? {
 ///     servers.push(network.start(NetworkOptions::default(), disk, Counter::default())?);
 /// }
-/// # while !servers.iter().any(|server| server.status().is_some_and(|status| status.is_leader())) {}
-/// # while servers[2].client().query(()).is_err() {}
-/// assert_eq!(servers[2].client().propose(Serde(2))?, 2);
+/// assert_eq!(servers[2].client().propose(2)?, 2);
 /// assert_eq!(servers[0].client().query(())?, 2);
 /// # Ok(())
 /// # }
@@ -84,10 +83,39 @@ pub struct NetworkOptions {
     ///
     /// Default: segments of 4 MiB.
     pub log: WalOptions,
+    /// As [`ServerOptions::compare_interval`](crate::ServerOptions::compare_interval).
+    ///
+    /// Default: 10 minutes.
+    pub compare_interval: Duration,
+    /// As [`ServerOptions::event_bytes_max`](crate::ServerOptions::event_bytes_max).
+    ///
+    /// Default: 64 MiB.
+    pub event_bytes_max: usize,
+    /// As [`ServerOptions::snapshot_distance_factor`](crate::ServerOptions::snapshot_distance_factor).
+    ///
+    /// Default: 2.
+    pub snapshot_distance_factor: u32,
+    /// As [`ServerOptions::records_commands`](crate::ServerOptions::records_commands).
+    ///
+    /// Default: false.
+    pub records_commands: bool,
+}
+
+impl NetworkOptions {
+    fn replica(&self) -> ReplicaOptions {
+        ReplicaOptions {
+            compare_interval: self.compare_interval.into(),
+            event_bytes_max: self.event_bytes_max,
+            snapshot_distance_factor: self.snapshot_distance_factor,
+            records_commands: self.records_commands,
+            ..self.node.into()
+        }
+    }
 }
 
 impl Default for NetworkOptions {
     fn default() -> Self {
+        let replica = ReplicaOptions::default();
         Self {
             node: Options {
                 tail_bytes_max: 256 << 10,
@@ -97,6 +125,10 @@ impl Default for NetworkOptions {
                 segment_bytes: 4 << 20,
                 ..WalOptions::default()
             },
+            compare_interval: replica.compare_interval.into(),
+            event_bytes_max: replica.event_bytes_max,
+            snapshot_distance_factor: SNAPSHOT_DISTANCE_FACTOR,
+            records_commands: false,
         }
     }
 }
@@ -212,29 +244,21 @@ impl Network {
         let shared = Some(Arc::clone(&self.shared));
         let files = Files::new((wal, restored), disk.clone(), disk).map_err(RecoveryError::from)?;
         let served = (machine, NoFront);
-        let started = start_engine(options.node, files, served, &port, wakeup, shared)?;
+        let started = start_engine(options.replica(), files, served, &port, wakeup, shared)?;
         let (log_outlet, log_events) = inbox::silent(LOG_EVENTS_WAITING);
         let log = Box::new(InlineLog::new(LogWork::new(started.log, log_outlet)));
-        let io = Io::new(registry, Box::new(port), Resources::default());
+        let io = Io::new(
+            registry,
+            Box::new(port),
+            Resources::default(),
+            options.node.request_timeout,
+        );
         let main_loop = MainLoop::new(io, (log, log_events), started.replicas, wakeup);
-        let stopped = main_loop.stop_flag();
-        let (ends, ended) = channel::bounded(1);
-        let main_loop = Box::new(main_loop);
-        self.shared.admit(Entry {
-            main_loop,
-            ended: ends,
-        });
+        let workers = Workers::Snapshots(started.snapshot_threads);
         Ok(Server {
             identity,
             handle: started.handle,
-            replica: Some(Driver {
-                ended,
-                stopped,
-                threads: None,
-            }),
-            log: None,
-            snapshots: started.snapshot_threads,
-            ports: Ports::default(),
+            running: Running::start_on(&self.shared, main_loop, workers)?,
         })
     }
 

@@ -6,7 +6,7 @@ use std::thread::JoinHandle;
 use raft_core::engine::{Engine, EngineOptions, LogWorker, OpenError, Storage};
 use raft_core::replica::{MachineFailure, ReplicaOptions, StateMachine};
 use raft_core::wal::{Disk, DiskError, RecoveryError, SnapshotStore, Wal};
-use raft_core::{Options, Restored, Span, Versions};
+use raft_core::{Restored, Span, Versions};
 use tracing::info;
 
 use crate::address::check_not_for_listening;
@@ -68,7 +68,7 @@ impl<D: Disk + Clone> Files<D> {
 /// Creates the engine with the handle for its clients, and starts the snapshot threads. A server
 /// with a `shared` thread has no data folder.
 pub(crate) fn start_engine<S: SendMachine, D: Disk<File: Send> + Clone + Send + 'static>(
-    options: Options,
+    replica: ReplicaOptions,
     files: Files<D>,
     (machine, front): (S, impl Front<S> + 'static),
     transport: &dyn PeerTransport,
@@ -78,7 +78,8 @@ pub(crate) fn start_engine<S: SendMachine, D: Disk<File: Send> + Clone + Send + 
     let seed = random()?;
     let restored = &files.log.1;
     report(restored);
-    let of_engine = engine_options(options, restored, transport, shared.is_none());
+    let options = *replica.node;
+    let of_engine = engine_options(replica, restored, transport, shared.is_none());
     let storage = Storage::recovered(files.log, files.folder, files.store);
     let storage = storage.map_err(RecoveryError::from)?;
     let open = || Engine::open(clock::now(), of_engine, storage, machine, seed);
@@ -95,7 +96,7 @@ pub(crate) fn start_engine<S: SendMachine, D: Disk<File: Send> + Clone + Send + 
         shared,
         counts: Arc::new(Counts::sharing(Arc::clone(&single.refused_by_ports))),
         feed: Arc::default(),
-        has_peer_list: Arc::default(),
+        is_closed: Arc::clone(&single.is_closed),
     };
     Ok(Started {
         replicas: Box::new(single),
@@ -106,7 +107,7 @@ pub(crate) fn start_engine<S: SendMachine, D: Disk<File: Send> + Clone + Send + 
 }
 
 fn engine_options(
-    node: Options,
+    replica: ReplicaOptions,
     restored: &Restored,
     transport: &dyn PeerTransport,
     has_own_threads: bool,
@@ -117,7 +118,7 @@ fn engine_options(
         defers_calls: has_own_threads,
         clock: Some(clock::now),
         recording_bytes_max: MEMORY_BYTES,
-        ..node.into()
+        ..replica
     };
     if !has_own_threads {
         options.snapshot_check_interval = Span(0);

@@ -2,6 +2,7 @@
 
 pub(crate) mod health;
 pub(crate) mod host;
+mod json;
 pub(crate) mod log_stats;
 
 use std::collections::BTreeMap;

@@ -24,6 +24,9 @@ use crate::threads::inbox::{Inbox, Outlet, Wakeup, inbox};
 use crate::threads::serving::Service;
 use crate::threads::spawn;
 
+/// The default multiple of the latest snapshot to which a log may grow. Servers and hosts can have
+/// one, because they measure their free space.
+pub(crate) const SNAPSHOT_DISTANCE_FACTOR: u32 = 2;
 /// Capacity of the queue of events from the snapshot threads, which wait while it is full.
 const EVENTS_WAITING: usize = 64;
 

@@ -187,10 +187,9 @@ impl<T> Inbox<T> {
     pub(crate) fn take(&self) -> Option<T> {
         self.receiver.try_recv().ok()
     }
-}
 
-impl<T> Drop for Inbox<T> {
-    fn drop(&mut self) {
+    /// Refuses further items, and passes those that were sent to `dispose`.
+    pub(crate) fn close(&self, mut dispose: impl FnMut(T)) {
         self.gate.close();
         let backoff = Backoff::new();
         loop {
@@ -198,12 +197,18 @@ impl<T> Drop for Inbox<T> {
             // is freed here.
             let deserted = self.gate.is_deserted();
             while let Some(thing) = self.take() {
-                drop(thing);
+                dispose(thing);
             }
             if deserted {
                 return;
             }
             backoff.snooze();
         }
+    }
+}
+
+impl<T> Drop for Inbox<T> {
+    fn drop(&mut self) {
+        self.close(drop);
     }
 }

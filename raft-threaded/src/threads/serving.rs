@@ -31,9 +31,13 @@ impl Service {
         Serving(SERVED.replace(Some(self)))
     }
 
+    pub(crate) fn is_served_by_this_thread(self) -> bool {
+        SERVED.get() == Some(self)
+    }
+
     /// Returns whether this thread would wait for itself. Logs that, because callbacks often drop errors.
     pub(crate) fn would_deadlock(self) -> bool {
-        let is_served = SERVED.get() == Some(self);
+        let is_served = self.is_served_by_this_thread();
         if is_served {
             error!("{WOULD_DEADLOCK}");
         }

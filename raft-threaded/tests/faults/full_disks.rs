@@ -119,11 +119,14 @@ fn command(bytes: usize) -> Described<String> {
 }
 
 fn write(client: &TextClient, bytes: usize) -> usize {
-    client.session(PATIENCE).propose(&command(bytes)).unwrap()
+    client
+        .with_timeout(PATIENCE)
+        .propose(command(bytes))
+        .unwrap()
 }
 
 fn read(client: &TextClient) -> usize {
-    client.session(PATIENCE).query(&Described(())).unwrap()
+    client.with_timeout(PATIENCE).query(Described(())).unwrap()
 }
 
 /// Reads a group at the first host, which has the committed entries in its memory if they had no space. If the others have

@@ -53,9 +53,10 @@ fn a_panic_leaves_a_recording_that_the_next_start_reports() {
     };
     init(&[seat]).unwrap();
     let listen = || (Ipv4Addr::LOCALHOST, free_port()).into();
-    let server = Server::start(ServerOptions::new(&data, listen()), Fragile).unwrap();
-    server.record_commands().unwrap();
-    let client = server.client();
+    let mut options = ServerOptions::new(&data, listen());
+    options.records_commands = true;
+    let server = Server::start(options, Fragile).unwrap();
+    let client = server.client().without_retries();
     eventually("a leader", || client.propose(Serde(1)).ok());
     assert!(client.propose(Serde(13)).is_err());
     server.wait().unwrap_err();

@@ -47,8 +47,8 @@ fn serve() -> bool {
         options.node.snapshot_log_bytes,
         options.node.compact_keep_bytes,
     ) = (64 << 10, 0);
+    options.event_bytes_max = EVENT_BYTES_MAX;
     let server = Server::start(options, Simple(Ledger::default())).unwrap();
-    server.keep_events(EVENT_BYTES_MAX).unwrap();
     let mut port = ClientPort::new(clients.parse().unwrap());
     port.advertise = Some(advertised.to_string());
     port.admin_password = Some(Password::from_secret("admin").unwrap());

@@ -74,7 +74,7 @@ fn fails(number: usize, method: &str) -> bool {
 }
 
 /// A command, reply or image: a trap and a count.
-#[derive(Clone, Debug)]
+#[derive(Clone, Copy, Debug)]
 struct Value(usize, u64);
 
 impl Command for Value {
@@ -351,9 +351,9 @@ fn provoke(server: &Server<Machine>, cause: Cause, number: usize) -> Result<(), 
     let remote = remote(server);
     eventually("a call of the method", || {
         let result = match cause {
-            Cause::Command | Cause::Time => text(client.session(PATIENCE).propose(&command)),
-            Cause::Plain => text(client.propose(command.clone())),
-            Cause::Query | Cause::Start => text(client.session(PATIENCE).query(&())),
+            Cause::Command | Cause::Time => text(client.with_timeout(PATIENCE).propose(command)),
+            Cause::Plain => text(client.without_retries().propose(command)),
+            Cause::Query | Cause::Start => text(client.with_timeout(PATIENCE).query(())),
             Cause::StaleQuery => text(client.query_stale(())),
             Cause::RemoteCommand => text(remote.propose(&command)),
             Cause::RemoteQuery => text(remote.query(&())),
@@ -365,7 +365,7 @@ fn provoke(server: &Server<Machine>, cause: Cause, number: usize) -> Result<(), 
 }
 
 fn count(server: &Server<Machine>) -> u64 {
-    server.client().session(PATIENCE).query(&()).unwrap().1
+    server.client().with_timeout(PATIENCE).query(()).unwrap().1
 }
 
 /// Lets a method of a follower fail. The other nodes go on, and the follower recovers with all data.
@@ -381,9 +381,9 @@ fn check(method: &'static str, cause: Cause, fault: Fault, effect: Option<Effect
     let leads = |server: &Server<Machine>| server.status().unwrap().is_leader();
     let at = (eventually("a leader", || servers.iter().position(leads)) + 1) % 3;
     let (server, seat, number) = (servers.remove(at), &seats[at], traps[at]);
-    let mut others = servers[0].client().session(PATIENCE);
+    let others = servers[0].client().with_timeout(PATIENCE);
     let one = Value(new_trap(), 1);
-    others.propose(&one).unwrap();
+    others.propose(one).unwrap();
     // A node that lags could fetch an image with the trap.
     for server in servers.iter().chain([&server]) {
         assert_eq!(count(server), 1);
@@ -405,7 +405,7 @@ fn check(method: &'static str, cause: Cause, fault: Fault, effect: Option<Effect
         });
         if fault == Fault::Hang {
             eventually("the call", || trap(number).is_reached().then_some(()));
-            let reply = others.propose(&one);
+            let reply = others.propose(one);
             trap(number).set(None);
             reply.unwrap();
         }
@@ -440,7 +440,7 @@ fn check(method: &'static str, cause: Cause, fault: Fault, effect: Option<Effect
         }
     };
     if fault != Fault::Hang {
-        others.propose(&one).unwrap();
+        others.propose(one).unwrap();
     }
     assert_eq!(count(&server), 2);
     server.client().snapshot().unwrap();
@@ -490,8 +490,8 @@ fn a_corrected_program_recovers_from_a_command_that_stopped_every_node() {
         servers.collect::<Result<Vec<_>, _>>().unwrap()
     };
     let servers = start();
-    let mut session = servers[0].client().session(PATIENCE);
-    session.propose(&Value(number, 1)).unwrap();
+    let patient = servers[0].client().with_timeout(PATIENCE);
+    patient.propose(Value(number, 1)).unwrap();
     servers
         .iter()
         .for_each(|server| assert_eq!(count(server), 1));
@@ -611,7 +611,7 @@ fn blocking_calls_in_callbacks_fail_at_once() {
         let (errors, status) = in_callback(&client, move || {
             let errors = [
                 inner.propose(Serde(5)).err(),
-                inner.session(PATIENCE).propose(&Serde(5)).err(),
+                inner.with_timeout(PATIENCE).propose(Serde(5)).err(),
                 inner.snapshot().err(),
                 inner.to_async().query(()).wait().err(),
             ];
@@ -635,7 +635,7 @@ fn blocking_calls_in_callbacks_fail_at_once() {
         }
 
         assert_eq!(
-            in_callback(&client, || server.shutdown()),
+            in_callback(&client, move || server.shutdown()),
             Err(StopError::WouldDeadlock)
         );
         eventually("the end", || client.status().is_none().then_some(()));

@@ -16,7 +16,7 @@ use raft_threaded::{
 };
 use tempfile::TempDir;
 
-use crate::support::{eventually, free_port, server_options};
+use crate::support::{eventually, free_port, kill_host, server_options};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 const GROUP: GroupId = GroupId(0);
@@ -114,7 +114,7 @@ fn machine(host: u64, costs: &Arc<Costs>) -> Count {
 }
 
 fn write(client: &Client<Count>) -> u64 {
-    client.session(PATIENCE).propose(&Serde(())).unwrap()
+    client.with_timeout(PATIENCE).propose(Serde(())).unwrap()
 }
 
 fn ids<const N: usize>(hosts: [u64; N]) -> Vec<NodeId> {
@@ -223,7 +223,7 @@ impl Hosts {
 #[test]
 fn a_rolling_restart_waits_for_the_replay() {
     let mut hosts = Hosts::new(3, SOUND);
-    hosts.running.remove(&1).unwrap().shutdown().unwrap();
+    kill_host(hosts.running.remove(&1).unwrap());
     hosts.write(2);
     let costs = Arc::clone(&hosts.costs);
     let replay = costs.replay.write();

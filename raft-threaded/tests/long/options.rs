@@ -12,7 +12,7 @@ use raft_threaded::{
 };
 use tempfile::TempDir;
 
-use crate::support::{LONG_ELECTION_TIMEOUT, eventually, free_port};
+use crate::support::{LONG_ELECTION_TIMEOUT, eventually, free_port, kill, kill_host};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
@@ -148,8 +148,8 @@ fn start_host(options: HostOptions) -> Host<Count> {
 }
 
 fn write(client: &Client<Count>, bytes: usize) -> u64 {
-    let command = vec![0; bytes].into();
-    client.session(PATIENCE).propose(&command).unwrap()
+    let command = vec![0; bytes];
+    client.with_timeout(PATIENCE).propose(command).unwrap()
 }
 
 fn count(client: &Client<Count>) -> u64 {
@@ -253,7 +253,7 @@ fn rolling_restarts_lower_and_raise_the_options_of_servers() {
     let mut written = write(&servers[0].client(), 2 << 20);
     for is_lowered in [true, false] {
         for place in 0..3 {
-            servers.remove(place).shutdown().unwrap();
+            kill(servers.remove(place));
             write(&servers[0].client(), 10);
             let mut options = usual(place);
             if is_lowered {
@@ -288,7 +288,7 @@ fn rolling_restarts_lower_and_raise_the_options_of_hosts() {
     };
     for is_lowered in [true, false] {
         for place in 0..3 {
-            hosts.remove(place).shutdown().unwrap();
+            kill_host(hosts.remove(place));
             write_to_all(&hosts[0]);
             let mut options = usual(place);
             if is_lowered {

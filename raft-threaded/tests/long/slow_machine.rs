@@ -266,8 +266,8 @@ fn a_server_stops_despite_a_hanging_state_machine() {
     let timeout = Span::from_millis(1_000);
     let server = start(&gate, &seat, timeout).unwrap();
     let patience = Duration::from_secs(60);
-    let mut session = server.client().session(patience);
-    assert_eq!(session.propose(&Serde(1)), Ok(1));
+    let client = server.client().with_timeout(patience);
+    assert_eq!(client.propose(Serde(1)), Ok(1));
     gate.close(1, "apply");
     let (answers, answered) = channel();
     let answer = move |result| answers.send(result).unwrap();
@@ -283,7 +283,7 @@ fn a_server_stops_despite_a_hanging_state_machine() {
     );
     gate.open();
     let server = eventually("the end of the call", || start(&gate, &seat, timeout).ok());
-    assert_eq!(server.client().session(patience).query(&()), Ok(2));
+    assert_eq!(server.client().with_timeout(patience).query(()), Ok(2));
     assert_eq!(server.shutdown(), Ok(()));
 }
 

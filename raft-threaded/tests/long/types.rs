@@ -239,7 +239,7 @@ fn start<S: SendMachine>(seat: &InitialMember, machine: S) -> Server<S> {
 }
 
 fn run<S: SendMachine<Command: Clone>>(server: &Server<S>, command: S::Command) -> S::Reply {
-    server.client().session(WAIT).propose(&command).unwrap()
+    server.client().with_timeout(WAIT).propose(command).unwrap()
 }
 
 #[track_caller]

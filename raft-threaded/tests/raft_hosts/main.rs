@@ -5,6 +5,7 @@
 
 #[path = "../server/host_remote/fixture.rs"]
 mod fixture;
+mod servers;
 #[path = "../support/mod.rs"]
 mod support;
 
@@ -36,9 +37,14 @@ fn command(hosts: &Hosts, arguments: &str) -> Command {
 /// Runs the command with `--json`, checks its exit code, and returns its output.
 #[track_caller]
 fn run(hosts: &Hosts, arguments: &str, code: i32) -> Value {
-    let output = command(hosts, arguments).arg("--json").output().unwrap();
+    json_of(&mut command(hosts, arguments), code)
+}
+
+#[track_caller]
+fn json_of(command: &mut Command, code: i32) -> Value {
+    let output = command.arg("--json").output().unwrap();
     let errors = String::from_utf8_lossy(&output.stderr);
-    assert_eq!(output.status.code(), Some(code), "{arguments}: {errors}");
+    assert_eq!(output.status.code(), Some(code), "{command:?}: {errors}");
     let found: Value = serde_json::from_slice(&output.stdout).unwrap();
     assert_eq!(found["error"].is_null(), code == 0, "{found}");
     found
@@ -50,6 +56,10 @@ fn a_script_operates_encrypted_hosts_through_json() {
     run(&hosts, "create 0-2,7 --voters 1,2,3", 0);
     push(&hosts.client(7), 5);
     run(&hosts, "check --wait 1m", 0);
+
+    assert_eq!(run(&hosts, "agree 0", 0)["finished"], 4);
+    let unknown = run(&hosts, "agree 1", 1);
+    assert_eq!(unknown["unfinished"].as_array().unwrap().len(), 4);
 
     run(&hosts, "close 4", 0);
     assert_eq!(run(&hosts, "status 4", 0)["hosts"][0]["closed"], true);
@@ -122,7 +132,13 @@ fn writes_wait_for_the_voters_of_a_restored_group() {
     hosts.stop_last();
     hosts.start_last();
 
-    let write = |group| hosts.hosts[2].client(group).unwrap().propose(Described(1));
+    let write = |group| {
+        hosts.hosts[2]
+            .client(group)
+            .unwrap()
+            .without_retries()
+            .propose(Described(1))
+    };
     let waits = Err(Rejection::AwaitsVoters {
         needed: 2,
         found: 1,

@@ -52,7 +52,10 @@ impl Site {
 
 fn add(server: &Server<Numbers>, number: u64) {
     let client = server.client();
-    client.session(PATIENCE).propose(&Serde(number)).unwrap();
+    client
+        .with_timeout(PATIENCE)
+        .propose(Serde(number))
+        .unwrap();
 }
 
 fn numbers(server: &Server<Numbers>) -> Vec<u64> {

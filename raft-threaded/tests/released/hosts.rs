@@ -101,7 +101,10 @@ pub(super) fn create(hosts: &[TextHost; 2], group: GroupId, members: &[NodeId]) 
 }
 
 fn edit(client: &TextClient, edit: Edit) {
-    client.session(PATIENCE).propose(&Described(edit)).unwrap();
+    client
+        .with_timeout(PATIENCE)
+        .propose(Described(edit))
+        .unwrap();
 }
 
 pub(super) fn add(client: &TextClient, text: &str) {

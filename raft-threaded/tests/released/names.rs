@@ -6,7 +6,7 @@ use raft_core::{GroupId, NodeId};
 
 use super::hosts;
 use super::lists::{check_shown, metrics_in_both_formats, paths};
-use super::support::{Authority, eventually};
+use super::support::{Authority, eventually, free_port};
 
 #[cfg(feature = "raft-hosts")]
 #[test]
@@ -26,8 +26,11 @@ fn metrics_and_fields_of_the_released_hosts_are_shown() {
     // Encrypted hosts also show their certificates.
     let authority = Authority::new(folder.path(), "ca");
     hosts::init(folder.path(), hosts::CLUSTER);
+    let ports = [(); 2].map(|()| free_port());
     let [host, _other] = hosts::start(folder.path(), |node, options| {
         options.tls = Some(authority.certify(&options.data, &[&format!("raft-node-{node}")]));
+        let port = ports[usize::from(node != NodeId(1))];
+        options.metrics = Some(([127, 0, 0, 1], port).into());
     });
     let members = [NodeId(1), NodeId(2)];
     eventually("a group", || host.create(GroupId(1), &members).ok());
@@ -36,8 +39,7 @@ fn metrics_and_fields_of_the_released_hosts_are_shown() {
         host.status().filter(|status| status.space.is_some())
     });
 
-    let address = host.serve_metrics(([127, 0, 0, 1], 0).into()).unwrap();
-    let metrics = metrics_in_both_formats(address.port());
+    let metrics = metrics_in_both_formats(ports[0]);
     check_shown("host-metric", "host-metrics", &metrics);
 
     let status = serde_json::to_value(status).unwrap();

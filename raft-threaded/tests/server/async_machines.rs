@@ -99,8 +99,8 @@ fn a_host_may_block_on_a_runtime_if_it_is_started_outside_of_async_code() {
     let host = start();
     host.create(GROUP, &[NodeId(1)]).unwrap();
     let client = host.client(GROUP).unwrap().to_async();
-    let session = client.session(Duration::from_secs(60));
-    assert_eq!(runtime.block_on(session.propose(&Serde(21))), Ok(42));
+    let patient = client.with_timeout(Duration::from_secs(60));
+    assert_eq!(runtime.block_on(patient.propose(Serde(21))), Ok(42));
     host.shutdown().unwrap();
 
     let host = runtime.block_on(async { start() });

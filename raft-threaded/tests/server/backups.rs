@@ -73,9 +73,9 @@ fn start(seat: &InitialMember, machine: Held) -> Server<Simple<Held>> {
 }
 
 fn write(server: &Server<Simple<Held>>, numbers: impl IntoIterator<Item = u64>) {
-    let mut session = server.client().session(PATIENCE);
+    let client = server.client().with_timeout(PATIENCE);
     for number in numbers {
-        session.propose(&Described(number)).unwrap();
+        client.propose(Described(number)).unwrap();
     }
 }
 

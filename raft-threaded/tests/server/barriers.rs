@@ -132,7 +132,7 @@ fn check_reads(leader: &Client<Register>, member: &Client<Register>, database: &
             .poll(&mut Context::from_waker(Waker::noop()));
         assert!(!matches!(polled, Poll::Ready(Ok(_))), "a stale read");
         drop(slow_commit);
-        member.session(PATIENCE).read_barrier().unwrap();
+        member.with_timeout(PATIENCE).read_barrier().unwrap();
         assert_eq!(read().0, value, "a stale read");
     }
 }
@@ -222,7 +222,7 @@ fn a_read_at_a_loading_follower_says_so() {
     // A failed test drops this before the server, which waits for its image.
     let slow_image = database.staged.lock().unwrap();
     third = start(&seats[2], &database);
-    let client = third.client();
+    let client = third.client().without_retries();
     let loading = Some(Rejection::Behind(Lag::LoadingSnapshot).into());
     eventually("the cause", || {
         (client.query(()).err() == loading).then_some(())
@@ -231,5 +231,5 @@ fn a_read_at_a_loading_follower_says_so() {
         (client.read_barrier().err() == loading).then_some(())
     });
     drop(slow_image);
-    client.session(PATIENCE).read_barrier().unwrap();
+    client.with_timeout(PATIENCE).read_barrier().unwrap();
 }

@@ -175,8 +175,8 @@ fn calls_fail_after_the_server_has_stopped() {
         }
         server.shutdown().unwrap();
     });
-    assert_eq!(client.propose(Serde(1)), Err(ClientError::Stopped));
-    assert_eq!(client.query(()), Err(ClientError::Stopped));
+    assert_eq!(client.propose(Serde(1)), Err(ClientError::Closed));
+    assert_eq!(client.query(()), Err(ClientError::Closed));
 }
 
 /// A panic of the state machine stops its server, and pending calls return an error.

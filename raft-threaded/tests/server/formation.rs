@@ -16,7 +16,7 @@ use raft_threaded::{
 };
 use tempfile::TempDir;
 
-use crate::support::{Counter, add, eventually, free_port, server_options, sum};
+use crate::support::{Counter, add, eventually, free_port, kill, server_options, sum};
 
 const THREE: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 
@@ -115,12 +115,12 @@ impl Nodes {
 
     fn add_once(&self, node: NodeId, amount: u64) {
         let client = self.servers[&node].client();
-        let mut session = client.session(Duration::from_secs(60));
-        session.propose(&Serde(amount)).unwrap();
+        let patient = client.with_timeout(Duration::from_secs(60));
+        patient.propose(Serde(amount)).unwrap();
     }
 
     fn lose_disk(&mut self, node: NodeId) {
-        self.servers.remove(&node).unwrap().shutdown().unwrap();
+        kill(self.servers.remove(&node).unwrap());
         fs::remove_dir_all(self.data(node)).unwrap();
         self.start(node);
     }
@@ -199,7 +199,9 @@ fn a_node_says_who_is_silent_and_who_has_another_list() {
     let told = refused.unwrap_err().to_string();
     assert!(told.contains("waits to be attached"), "{told}");
     let client = nodes.servers[&one].client();
-    let timed_out = client.session(Duration::from_millis(50)).propose(&Serde(1));
+    let timed_out = client
+        .with_timeout(Duration::from_millis(50))
+        .propose(Serde(1));
     assert_eq!(timed_out, Err(ClientError::NoCluster { node: one }));
 
     nodes.servers.remove(&three);
@@ -234,7 +236,7 @@ fn a_node_whose_links_work_in_one_direction_is_not_loading() {
     let switch = Switch::default();
     let mut nodes = Nodes::new(Some(switch.clone())).form();
     let three = NodeId(3);
-    nodes.servers.remove(&three).unwrap().shutdown().unwrap();
+    kill(nodes.servers.remove(&three).unwrap());
     nodes.add_once(NodeId(1), 1);
 
     let address = nodes.address(three);
@@ -375,7 +377,8 @@ fn listed_nodes_of_different_clusters_report_each_other() {
     eventually("the troubles", || {
         (reports(&nodes, one, two) && reports(&nodes, two, one)).then_some(())
     });
-    let refused = nodes.servers[&one].client().propose(Serde(1));
+    let client = nodes.servers[&one].client().without_retries();
+    let refused = client.propose(Serde(1));
     assert_eq!(refused, Err(Rejection::OtherCluster(two).into()));
     nodes.lose_disk(two);
     nodes.wait_until_complete(0);
@@ -411,7 +414,8 @@ fn an_imported_node_takes_writes_alone_only_when_an_operator_allows_it() {
         found: 1,
         needed: 2,
     };
-    assert_eq!(client.propose(Serde(1)), Err(waits.into()));
+    let hasty = client.with_timeout(Duration::from_secs(3));
+    assert_eq!(hasty.propose(Serde(1)), Err(waits.into()));
     let troubles = client.status().unwrap().troubles();
     assert_eq!(troubles, [HealthIssue::AwaitsVoters(2)]);
     client.allow_writes().unwrap();

@@ -149,9 +149,9 @@ fn a_future_ends_when_the_server_stops() {
     server.shutdown().unwrap();
     let [executor, _] = executors();
     let outcomes = executor.block_on(async { (pending.await, client.propose(Serde(1)).await) });
-    assert!(matches!(outcomes.0, Ok(_) | Err(ClientError::Stopped)));
-    assert_eq!(outcomes.1, Err(ClientError::Stopped));
-    assert_eq!(client.query(()).wait(), Err(ClientError::Stopped));
+    assert_eq!(outcomes.0.map(drop), Ok(()));
+    assert_eq!(outcomes.1, Err(ClientError::Closed));
+    assert_eq!(client.query(()).wait(), Err(ClientError::Closed));
 }
 
 #[test]

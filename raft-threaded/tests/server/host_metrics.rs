@@ -1,4 +1,4 @@
-//! `Host::serve_metrics`.
+//! The metrics and probes of a host.
 
 #![cfg(all(feature = "metrics", feature = "tls"))]
 
@@ -6,9 +6,21 @@ use std::collections::BTreeSet;
 
 use raft_core::GroupId;
 use raft_core::replica::Described;
+use raft_threaded::prometheus_client::encoding::text::encode;
+use raft_threaded::prometheus_client::registry::Registry;
 
-use crate::host_remote::fixture::{Hosts, POISON, any_port};
-use crate::support::{eventually, get};
+use crate::host_remote::fixture::{Hosts, POISON};
+use crate::support::{eventually, free_port, get};
+
+/// Starts two hosts, and returns the port for the metrics of the first.
+fn start(is_protected: bool) -> (Hosts, u16) {
+    let hosts = Hosts::start_with(2, is_protected, |options| {
+        options.metrics = Some(([127, 0, 0, 1], free_port()).into());
+    });
+    let (options, _) = &hosts.settings[0];
+    let port = options.metrics.unwrap().port();
+    (hosts, port)
+}
 
 /// Returns the value of a sample.
 fn sample(port: u16, name: &str) -> Option<u64> {
@@ -26,8 +38,7 @@ fn wait_for(port: u16, path: &str, code: &str, text: &str) {
 
 #[test]
 fn the_metrics_are_those_of_the_page_and_do_not_grow_with_the_groups() {
-    let hosts = Hosts::start(2, true);
-    let port = hosts.hosts[0].serve_metrics(any_port()).unwrap().port();
+    let (hosts, port) = start(true);
     hosts.create(1, &[1, 2]);
     hosts.client(1).propose(&Described(1)).unwrap();
     // The free space is measured on another thread.
@@ -62,8 +73,7 @@ fn the_metrics_are_those_of_the_page_and_do_not_grow_with_the_groups() {
 
 #[test]
 fn a_host_is_ready_until_none_of_its_replicas_can_serve() {
-    let mut hosts = Hosts::start(2, false);
-    let port = hosts.hosts[0].serve_metrics(any_port()).unwrap().port();
+    let (mut hosts, port) = start(false);
     wait_for(port, "/ready", "200", "ok\n");
     hosts.create(1, &[1]);
     hosts.create(2, &[1, 2]);
@@ -79,7 +89,17 @@ fn a_host_is_ready_until_none_of_its_replicas_can_serve() {
     wait_for(port, "/health", "200", "ok\n");
 
     drop(hosts.hosts.pop());
-    for path in ["/metrics", "/ready", "/health"] {
-        wait_for(port, path, "503", "the host has stopped");
-    }
+    assert_eq!(get(port, "/health"), None, "the port closes with its host");
+}
+
+#[test]
+fn the_metrics_go_into_the_registry_of_the_program() {
+    let (hosts, port) = start(false);
+    hosts.create(1, &[1]);
+    let mut registry = Registry::default();
+    hosts.hosts[0].register_metrics(&mut registry);
+    let mut text = String::new();
+    encode(&mut text, &registry).unwrap();
+    assert!(text.contains("\nraft_replicas 1\n"), "{text}");
+    assert_eq!(sample(port, "replicas"), Some(1));
 }

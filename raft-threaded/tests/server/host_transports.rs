@@ -12,7 +12,9 @@ use raft_threaded::{
 };
 use tempfile::TempDir;
 
-use crate::support::{Counter, LONG_ELECTION_TIMEOUT, elect, eventually, server_options, sum};
+use crate::support::{
+    Counter, LONG_ELECTION_TIMEOUT, elect, eventually, kill, kill_host, server_options, sum,
+};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 /// An election timeout that no test outlasts.
@@ -105,16 +107,16 @@ fn hosts_replicate_and_move_a_replica_by_snapshot_over_a_custom_transport() {
         .unwrap();
     for group in groups() {
         campaign(&hosts[0], group);
-        let mut session = hosts[1].client(group).unwrap().session(PATIENCE);
-        assert_eq!(session.propose(&Serde(group.0)), Ok((group.0, 1)));
+        let client = hosts[1].client(group).unwrap().with_timeout(PATIENCE);
+        assert_eq!(client.propose(Serde(group.0)), Ok((group.0, 1)));
         assert_eq!(sum(&hosts[2].client(group).unwrap()), (group.0, 1));
     }
 
     let group = GroupId(1);
     let client = hosts[0].client(group).unwrap();
-    let mut session = client.session(PATIENCE);
+    let patient = client.with_timeout(PATIENCE);
     let expected = eventually("a compacted log", || {
-        let reply = session.propose(&Serde(1)).unwrap();
+        let reply = patient.propose(Serde(1)).unwrap();
         (client.status()?.first_index > 2).then_some(reply)
     });
     for host in &hosts {
@@ -198,7 +200,7 @@ fn groups_of_a_host_that_is_reported_dead_elect_leaders_before_the_timeout() {
         eventually("one leader of all groups", || all_follow().then_some(()));
     }
 
-    hosts.remove(0).shutdown().unwrap();
+    kill_host(hosts.remove(0));
     post.report_down(NodeId(1));
     let group = eventually("an early election", || {
         let mut replicas = hosts.iter().flat_map(Host::groups);
@@ -208,8 +210,8 @@ fn groups_of_a_host_that_is_reported_dead_elect_leaders_before_the_timeout() {
                 .group,
         )
     });
-    let mut session = hosts[0].client(group).unwrap().session(PATIENCE);
-    assert_eq!(session.propose(&Serde(5)), Ok((5, 1)));
+    let client = hosts[0].client(group).unwrap().with_timeout(PATIENCE);
+    assert_eq!(client.propose(Serde(5)), Ok((5, 1)));
 }
 
 #[test]
@@ -235,7 +237,7 @@ fn followers_give_up_a_server_that_is_reported_dead_before_the_timeout() {
         assert_eq!(sum(&server.client()), (0, 0));
     }
 
-    servers.remove(0).shutdown().unwrap();
+    kill(servers.remove(0));
     post.report_down(NodeId(1));
     for server in &servers {
         eventually("no leader", || {

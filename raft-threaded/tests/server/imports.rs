@@ -254,8 +254,8 @@ fn indexes_and_terms_continue_above_the_highest_that_are_allowed() {
     // Sessions, new members and backups work with such numbers.
     let joined = join(&server, &second, Sum::stored(0));
     assert_eq!(read(&joined), 7);
-    let mut session = joined.client().session(Duration::from_secs(60));
-    assert_eq!(session.propose(&Serde(1)), Ok(8));
+    let client = joined.client().with_timeout(Duration::from_secs(60));
+    assert_eq!(client.propose(Serde(1)), Ok(8));
     let backup = folder.path().join("backup");
     server.client().backup(&backup).unwrap();
     restore_backup(&backup, (third.node, &third.address), &third.data).unwrap();

@@ -63,8 +63,8 @@ fn cluster(folder: &Path, counters: [u64; 3]) -> ([InitialMember; 3], [Node; 3])
 
 fn read(node: &Node) -> u64 {
     node.client()
-        .session(PATIENCE)
-        .query(&Described(()))
+        .with_timeout(PATIENCE)
+        .query(Described(()))
         .unwrap()
 }
 
@@ -97,8 +97,8 @@ fn a_member_that_begins_with_another_state_than_the_majority_serves_nothing() {
         elect(&second);
         second
             .client()
-            .session(PATIENCE)
-            .propose(&Described(1))
+            .with_timeout(PATIENCE)
+            .propose(Described(1))
             .unwrap();
         assert_eq!([read(&second), read(&third)], [majority + 1; 2]);
         assert_refused(odd);
@@ -207,13 +207,13 @@ fn a_late_member_keeps_its_data_after_the_others_have_restarted_with_compacted_l
     };
     let nodes = [&seats[1], &seats[2]].map(start_compacting);
     elect(&nodes[0]);
-    let mut session = nodes[0].client().session(PATIENCE);
+    let client = nodes[0].client().with_timeout(PATIENCE);
     eventually("compacted logs", || {
-        session.propose(&Described(1)).unwrap();
+        client.propose(Described(1)).unwrap();
         let is_compacted = |node: &Node| node.status().unwrap().first_index > 2;
         nodes.iter().all(is_compacted).then_some(())
     });
-    drop((session, nodes));
+    drop(nodes);
 
     let nodes = [&seats[1], &seats[2]].map(start_compacting);
     elect(&nodes[0]);
@@ -294,7 +294,8 @@ fn the_replicas_of_a_group_are_compared() {
                 Duration::from_secs(3)
             };
             let client = host.client(group).ok();
-            let sum = client.and_then(|client| client.session(patience).query(&Described(())).ok());
+            let sum =
+                client.and_then(|client| client.with_timeout(patience).query(Described(())).ok());
             assert_eq!(sum, is_equal.then_some(own), "{counters:?}");
         }
     }
@@ -390,9 +391,9 @@ fn an_upgraded_leader_does_not_state_how_its_cluster_began() {
             (!nodes.iter().any(has_snapshot)).then_some((folder, seats, nodes))
         });
         let [first, second, third] = nodes;
-        let mut session = first.client().session(PATIENCE);
-        session.propose(&Described(1)).unwrap();
-        drop((session, first));
+        let client = first.client().with_timeout(PATIENCE);
+        client.propose(Described(1)).unwrap();
+        drop(first);
 
         let options = server_options(&seats[0].data, seats[0].address.parse().unwrap());
         let machine = WithLimit {
@@ -403,8 +404,8 @@ fn an_upgraded_leader_does_not_state_how_its_cluster_began() {
         let list = PeerList::new(seats.iter().map(|seat| (seat.node, &*seat.address)));
         upgraded.set_peers(list).unwrap();
         elect(&upgraded);
-        let mut session = upgraded.client().session(PATIENCE);
-        assert_eq!(session.propose(&Described(1)), Ok(2));
+        let patient = upgraded.client().with_timeout(PATIENCE);
+        assert_eq!(patient.propose(Described(1)), Ok(2));
         assert_eq!([read(&second), read(&third)], [2; 2]);
     }
 }

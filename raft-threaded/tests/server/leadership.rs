@@ -3,7 +3,7 @@
 use raft_core::{NodeId, RoleKind, Term};
 use raft_threaded::{LeadershipEvents, Network, Server};
 
-use crate::support::{Counter, elect, eventually, network_options};
+use crate::support::{Counter, elect, eventually, kill, network_options};
 
 /// Three servers, each with a receiver of its reports.
 struct Cluster {
@@ -103,7 +103,7 @@ fn leadership_events_end_with_the_server() {
     let executor = tokio::runtime::Builder::new_current_thread().build();
     executor.unwrap().block_on(async {
         assert_eq!(events.next().await.unwrap().token, Some(token));
-        cluster.servers.remove(leader).shutdown().unwrap();
+        kill(cluster.servers.remove(leader));
         while let Some(leadership) = events.next().await {
             assert_eq!(leadership.token, None);
         }

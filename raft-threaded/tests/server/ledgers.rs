@@ -16,28 +16,41 @@ pub(crate) struct Ledgers {
     pub(crate) network: Network,
     pub(crate) servers: BTreeMap<u64, Server<Simple<Ledger>>>,
     pub(crate) addresses: BTreeMap<u64, String>,
-    server_options: NetworkOptions,
+    joiner_options: NetworkOptions,
     configure: fn(&mut ClientPort),
+}
+
+pub(crate) fn short_timeouts() -> NetworkOptions {
+    let mut options = NetworkOptions::default();
+    options.node.request_timeout = raft_core::Span::from_millis(1_000);
+    options
 }
 
 impl Ledgers {
     /// Starts a cluster, and waits until all nodes know each other's ports.
-    pub(crate) fn start(nodes: u64) -> Self {
-        Self::start_with(nodes, network_options())
+    pub(crate) fn start(nodes: usize) -> Self {
+        Self::start_with(&vec![network_options(); nodes])
+    }
+
+    /// The same, with a node for each of these limits of events.
+    pub(crate) fn with_event_bytes(options: NetworkOptions, limits: &[usize]) -> Self {
+        let of_node = |&event_bytes_max| NetworkOptions {
+            event_bytes_max,
+            ..options
+        };
+        Self::start_with(&Vec::from_iter(limits.iter().map(of_node)))
     }
 
     /// The same for tests that wait until nodes miss each other. The leader may change at any time.
-    pub(crate) fn with_short_timeout(nodes: u64) -> Self {
-        let mut options = NetworkOptions::default();
-        options.node.request_timeout = raft_core::Span::from_millis(1_000);
-        Self::start_with(nodes, options)
+    pub(crate) fn with_short_timeout(nodes: usize) -> Self {
+        Self::start_with(&vec![short_timeouts(); nodes])
     }
 
-    fn start_with(nodes: u64, options: NetworkOptions) -> Self {
-        let cluster = Self::new(nodes, options, |port| {
+    fn start_with(options: &[NetworkOptions]) -> Self {
+        let cluster = Self::new(options, |port| {
             port.admin_password = Some(Password::from_secret("admin").unwrap())
         });
-        for node in 1..=nodes {
+        for &node in cluster.servers.keys() {
             let admin = cluster.admin(node);
             eventually("the addresses of all members", || {
                 let members = admin.status(NodeId(node)).unwrap().members;
@@ -50,31 +63,31 @@ impl Ledgers {
         cluster
     }
 
-    pub(crate) fn with(nodes: u64, configure: fn(&mut ClientPort)) -> Self {
-        Self::new(nodes, network_options(), configure)
+    pub(crate) fn with(nodes: usize, configure: fn(&mut ClientPort)) -> Self {
+        Self::new(&vec![network_options(); nodes], configure)
     }
 
-    fn new(nodes: u64, server_options: NetworkOptions, configure: fn(&mut ClientPort)) -> Self {
+    fn new(options: &[NetworkOptions], configure: fn(&mut ClientPort)) -> Self {
         let mut cluster = Self {
             network: Network::new().unwrap(),
             servers: BTreeMap::new(),
             addresses: BTreeMap::new(),
-            server_options,
+            joiner_options: options[0],
             configure,
         };
-        let ids: Vec<_> = (1..=nodes).map(NodeId).collect();
-        for (node, disk) in (1..).zip(Network::init(&ids).unwrap()) {
-            cluster.run(node, disk);
+        let ids: Vec<_> = (1..).take(options.len()).map(NodeId).collect();
+        for ((node, disk), options) in (1..).zip(Network::init(&ids).unwrap()).zip(options) {
+            cluster.run(node, disk, *options);
         }
         elect(&cluster.servers[&1]);
         eventually("a leader", || cluster.local(1).position().ok());
         cluster
     }
 
-    fn run(&mut self, node: u64, disk: MemoryDisk) {
+    fn run(&mut self, node: u64, disk: MemoryDisk, options: NetworkOptions) {
         let server = self
             .network
-            .start(self.server_options, disk, Simple(Ledger::default()))
+            .start(options, disk, Simple(Ledger::default()))
             .unwrap();
         let mut port = ClientPort::new("127.0.0.1:0".parse().unwrap());
         (self.configure)(&mut port);
@@ -86,7 +99,7 @@ impl Ledgers {
     /// Starts a node that waits to be attached.
     pub(crate) fn joiner(&mut self, id: u64) -> Joiner {
         let node = NodeId(id);
-        self.run(id, Network::init_joiner(node).unwrap());
+        self.run(id, Network::init_joiner(node).unwrap(), self.joiner_options);
         let (address, part) = (Network::address(node), MemberRole::Voter);
         Joiner {
             node,

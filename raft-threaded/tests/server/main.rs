@@ -9,7 +9,6 @@ mod seeded;
 
 mod access;
 mod async_machines;
-mod async_sessions;
 mod backups;
 mod barriers;
 mod credentials;
@@ -28,7 +27,6 @@ mod initial_states;
 mod leadership;
 mod ledgers;
 mod locks;
-mod metrics;
 mod mistakes;
 mod mixed;
 mod network;
@@ -39,7 +37,9 @@ mod remote_limits;
 mod remote_outages;
 mod replaced;
 mod restores;
-mod sessions;
+mod retries;
+mod starts;
+mod stops;
 mod stores;
 mod submitted;
 #[path = "../support/mod.rs"]

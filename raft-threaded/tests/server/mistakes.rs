@@ -68,8 +68,8 @@ fn a_server_names_a_deadline_that_stays_due() {
     let (_network, server) = start();
     server
         .client()
-        .session(LONG)
-        .propose(&Described(1))
+        .with_timeout(LONG)
+        .propose(Described(1))
         .unwrap();
     check_warns_once(0);
 }
@@ -82,8 +82,8 @@ fn a_host_names_the_group_whose_deadline_stays_due() {
     host.create(GroupId(7), &[NodeId(1)]).unwrap();
     host.client(GroupId(7))
         .unwrap()
-        .session(LONG)
-        .propose(&Described(STAYS_DUE))
+        .with_timeout(LONG)
+        .propose(Described(STAYS_DUE))
         .unwrap();
     check_warns_once(7);
 }

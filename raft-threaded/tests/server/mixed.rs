@@ -17,7 +17,7 @@ use raft_threaded::{
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::support::{SendMachine, eventually, network_options};
+use crate::support::{SendMachine, eventually, kill, network_options};
 
 const WAIT: Duration = Duration::from_secs(60);
 
@@ -114,7 +114,7 @@ impl<S: SendMachine<Query: Serialize + DeserializeOwned>> Node<S> {
     }
 
     fn stop(self) -> MemoryDisk {
-        self.server.shutdown().unwrap();
+        kill(self.server);
         self.disk
     }
 }

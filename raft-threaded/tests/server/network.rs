@@ -11,7 +11,7 @@ use raft_threaded::{
 };
 
 use crate::support::{
-    Counter, LONG_ELECTION_TIMEOUT, Scarce, add, elect, eventually, leader, lose_follower,
+    Counter, LONG_ELECTION_TIMEOUT, Scarce, add, elect, eventually, kill, leader, lose_follower,
     network_options, scarce_cluster, sum,
 };
 
@@ -91,8 +91,8 @@ fn an_attachment_waits_for_the_next_leader() {
     }]);
     assert!(
         client
-            .session(std::time::Duration::from_secs(1))
-            .query(&())
+            .with_timeout(std::time::Duration::from_secs(1))
+            .query(())
             .is_err()
     );
     network.reconnect(away);
@@ -343,7 +343,7 @@ fn writes_still_fail_when_a_node_with_a_full_disk_stops() {
     expected.sort_unstable();
     let expected = expected.map(|(node, why)| format!("node {node} {why}"));
     let expected = expected.join(", ");
-    servers.remove(stopped).shutdown().unwrap();
+    kill(servers.remove(stopped));
     let mut servers = servers.iter();
     let full = servers.find(|server| server.identity().member.node == THREE[full]);
     eventually(&expected, || {
@@ -374,7 +374,7 @@ fn writes_are_refused_while_a_majority_has_full_disks() {
     }
     disks[first].full.store(false, Ordering::SeqCst);
     eventually("a write", || client.propose(Serde(2)).ok());
-    servers.remove(leader).shutdown().unwrap();
+    kill(servers.remove(leader));
     let named = format!("node {} has a full disk", THREE[second]);
     eventually(&named, || {
         let mut found = servers.iter().filter_map(Server::status);

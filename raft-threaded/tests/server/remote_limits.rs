@@ -204,7 +204,7 @@ fn a_reply_that_is_not_kept_names_the_limit() {
 fn without_encode_reply_only_the_first_command_takes_effect() {
     let (_folder, server, mut options) = serve(Padding::<false>::default());
     options.patience = LONG;
-    server.client().session(LONG).query(&()).unwrap();
+    server.client().with_timeout(LONG).query(()).unwrap();
     let (first, second) = (client(&options), client(&options));
     let errors = [&first, &first, &second].map(|client| client.propose(&Serde(1)).unwrap_err());
     for error in &errors {
@@ -293,7 +293,7 @@ fn dropped_clients_end_their_sessions() {
     let before = settled();
     for _ in 0..3 {
         client(&options).propose(&Serde(1)).unwrap();
-        local.session(LONG).propose(&Serde(1)).unwrap();
+        local.with_timeout(LONG).propose(Serde(1)).unwrap();
     }
     // This one is dropped before its reply.
     let pending = client(&options).to_async().propose(&Serde(1));
@@ -306,23 +306,4 @@ fn dropped_clients_end_their_sessions() {
     orphan.propose(&Serde(1)).unwrap();
     drop(server);
     drop(orphan);
-}
-
-/// Dropping a session does not block, but in a callback it was reported as a blocking call, and the session stayed.
-#[test]
-fn a_session_that_is_dropped_in_a_callback_ends() {
-    let machine = Padding::<true>::default();
-    let bytes = Arc::clone(&machine.session_bytes);
-    let (_folder, server, _) = serve(machine);
-    let local = server.client();
-    eventually("a leader", || local.propose(Serde(0)).ok());
-    let mut session = local.session(LONG);
-    session.propose(&Serde(1_000)).unwrap();
-    local.propose(Serde(0)).unwrap();
-    assert!(bytes.load(Ordering::SeqCst) > 1_000);
-    local.submit(Serde(0), move |_| drop(session)).unwrap();
-    eventually("the session to end", || {
-        local.propose(Serde(0)).unwrap();
-        (bytes.load(Ordering::SeqCst) < 1_000).then_some(())
-    });
 }

@@ -10,7 +10,7 @@ use raft_threaded::{RemoteError, WatchError};
 
 use crate::host_remote::fixture::Hosts;
 use crate::ledgers::Ledgers;
-use crate::support::{LedgerClient, Numbers, append, eventually};
+use crate::support::{LedgerClient, Numbers, append, eventually, kill_host, network_options};
 
 const SHORT: Duration = Duration::from_millis(200);
 
@@ -38,13 +38,10 @@ fn stale_reads_leave_a_node_that_is_cut_off() {
 /// The subscriber waited for the dead member until its timeout, without a sign that its copy was old.
 #[test]
 fn a_gap_is_reported_while_a_member_is_down() {
-    let mut cluster = Ledgers::start(3);
+    let mut cluster = Ledgers::with_event_bytes(network_options(), &[0; 3]);
     let client = impatient(&cluster);
     let start = client.position().unwrap();
     cluster.servers.remove(&3);
-    for server in cluster.servers.values() {
-        server.keep_events(0).unwrap();
-    }
     client.propose(&append("", 1)).unwrap();
     let mut numbers: Numbers = client.watch(start, Filter::ALL);
     let result = numbers.wait_timeout(Duration::from_secs(60));
@@ -58,7 +55,7 @@ fn a_client_of_hosts_names_the_missing_leader() {
     hosts.create(7, &[1, 2]);
     let client = hosts.client(7);
     client.position().unwrap();
-    hosts.hosts.remove(1).shutdown().unwrap();
+    kill_host(hosts.hosts.remove(1));
     eventually("an error that names the leader", || {
         let error = client
             .with_timeout(SHORT)
@@ -82,7 +79,7 @@ fn a_host_that_stops_refuses_no_request_for_good() {
     let mut numbers: Numbers = client.watch(start, Filter::key("quiet"));
     assert_eq!(numbers.wait_timeout(Duration::ZERO), Ok(None));
     let writes = [(); 100].map(|()| client.propose(&Described(1)));
-    hosts.hosts.remove(0).shutdown().unwrap();
+    kill_host(hosts.hosts.remove(0));
     for error in writes.into_iter().filter_map(|write| write.wait().err()) {
         assert!(!matches!(error, RemoteError::Refused(_)), "{error}");
         assert!(!error.to_string().contains("halted"), "{error}");

@@ -205,8 +205,8 @@ fn a_command_in_doubt_ends_as_unknown_at_another_cluster() {
     server.wait().unwrap_err();
 
     let server = new_cluster();
-    let mut session = server.client().session(PATIENCE);
-    session.propose(&Serde(10)).unwrap();
+    let client = server.client().with_timeout(PATIENCE);
+    client.propose(Serde(10)).unwrap();
     server.serve_clients(port).unwrap();
     let result = pending.wait();
     assert!(
@@ -222,12 +222,12 @@ fn a_connection_ends_when_its_node_begins_another_cluster() {
     let (server, port) = (new_cluster(), new_port());
     server.serve_clients(port.clone()).unwrap();
     let (client, local) = (client_of(&port), server.client());
-    let mut session = local.session(PATIENCE);
+    let patient = local.with_timeout(PATIENCE);
     assert_eq!(client.propose(&Serde(1)), Ok((1, 1)));
-    assert_eq!(session.propose(&Serde(1)), Ok((2, 2)));
+    assert_eq!(patient.propose(Serde(1)), Ok((2, 2)));
     local.solo(server.identity().cluster, Force::No).unwrap();
     // The node has applied the beginning of a local session, so the new cluster has it, too.
-    assert_eq!(session.propose(&Serde(1)), Ok((3, 3)));
+    assert_eq!(patient.propose(Serde(1)), Ok((3, 3)));
     // The command was refused before it could take effect, so it goes on in a session of the new cluster.
     assert_eq!(client.propose(&Serde(1)), Ok((4, 4)));
     assert!(server.status().unwrap().refused_clients >= Some(1));

@@ -152,7 +152,7 @@ fn requests_submitted_during_a_shutdown_have_an_outcome() {
                         Ok(()) => taken += 1,
                         Err(ClientError::Overloaded) => thread::yield_now(),
                         Err(error) => {
-                            assert_eq!(error, ClientError::Stopped);
+                            assert_eq!(error, ClientError::Closed);
                             return taken;
                         }
                     }

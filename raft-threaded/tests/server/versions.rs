@@ -99,7 +99,7 @@ fn start(member: &InitialMember, program: Program) -> Server<Program> {
 }
 
 fn enabled(server: &Server<Program>) -> u32 {
-    server.client().session(WAIT).query(&()).unwrap()
+    server.client().with_timeout(WAIT).query(()).unwrap()
 }
 
 /// A new program refused its own commands until somebody called `agree_version`.
@@ -119,7 +119,7 @@ fn a_new_cluster_takes_its_latest_commands_at_once_while_a_member_is_silent() {
     );
     assert!(!is_refused, "{early:?}");
     for server in &servers {
-        assert_eq!(server.client().session(WAIT).propose(&Serde(2)), Ok(2));
+        assert_eq!(server.client().with_timeout(WAIT).propose(Serde(2)), Ok(2));
     }
 }
 
@@ -240,6 +240,6 @@ fn an_import_right_after_a_start_obeys_the_hold_of_another_host() {
         import.join().unwrap().unwrap();
         holder
     });
-    let session = || first.client(group).unwrap().session(WAIT);
-    assert_eq!(session().propose(&Serde(0)), Ok(0));
+    let client = || first.client(group).unwrap().with_timeout(WAIT);
+    assert_eq!(client().propose(Serde(0)), Ok(0));
 }

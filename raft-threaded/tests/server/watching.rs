@@ -8,9 +8,10 @@ use raft_threaded::{
     ClientPort, Force, Network, NetworkOptions, RemoteClient, RemoteOptions, WatchError,
 };
 
-use crate::ledgers::Ledgers;
+use crate::ledgers::{Ledgers, short_timeouts};
 use crate::support::{
-    Counter, Ledger, LedgerClient, Numbers, append, eventually, next_number, padded,
+    Counter, Ledger, LedgerClient, Numbers, append, eventually, network_options, next_number,
+    padded,
 };
 
 /// Returns a subscriber of each kind at a node.
@@ -136,13 +137,13 @@ fn subscribers_leave_a_node_that_is_cut_off() {
 
 #[test]
 fn a_subscriber_is_too_far_behind_only_if_it_is_for_every_node() {
-    let cluster = Ledgers::start(3);
+    // Each node has room for as many events as its id says.
+    let cluster = Ledgers::with_event_bytes(network_options(), &[5_000, 10_000, 14_000]);
     let client = cluster.remote(1);
     let start = client.position().unwrap();
     let write = |number| client.propose(&padded("", number, 4_000)).unwrap();
     let is_behind = |numbers: &mut Numbers| matches!(numbers.wait(), Err(WatchError::Gap(WatchRefusal::Behind { after, .. })) if after == start);
-    let shrink = |node, number| {
-        cluster.servers[&node].keep_events(5_000).unwrap();
+    let overflow = |node, number| {
         write(number);
         let subscribe = || cluster.local(node).watch(start, Filter::ALL);
         eventually("old events to go", || {
@@ -150,13 +151,13 @@ fn a_subscriber_is_too_far_behind_only_if_it_is_for_every_node() {
         });
     };
     write(0);
-    shrink(1, 1);
-    shrink(2, 2);
+    overflow(1, 1);
+    overflow(2, 2);
     assert_eq!(
         next_number(&mut cluster.remote(1).watch(start, Filter::ALL)),
         0
     );
-    shrink(3, 3);
+    overflow(3, 3);
     // It does not wait for its timeout.
     let patient = cluster.remote(1).with_timeout(Duration::MAX);
     let mut numbers = patient.watch(start, Filter::ALL);
@@ -168,8 +169,7 @@ fn a_subscriber_is_too_far_behind_only_if_it_is_for_every_node() {
 /// Its position advances with the log, although it gets no event.
 #[test]
 fn a_subscriber_of_a_quiet_key_does_not_fall_behind() {
-    let cluster = Ledgers::start(1);
-    cluster.servers[&1].keep_events(2_000).unwrap();
+    let cluster = Ledgers::with_event_bytes(network_options(), &[2_000]);
     let mut options = cluster.options(1);
     options.patience = Duration::from_millis(200);
     let client = LedgerClient::new(options).unwrap();
@@ -256,9 +256,9 @@ fn a_subscriber_at_a_host_survives_a_large_event_of_another_key() {
     let start = eventually("a leader", || client.position().ok());
 
     let mut quiet: Numbers = client.watch(start, Filter::key("quiet"));
-    let mut session = client.session(crate::support::PATIENCE);
-    session.propose(&padded("other", 1, 300_000)).unwrap();
-    session.propose(&append("quiet", 2)).unwrap();
+    let patient = client.with_timeout(crate::support::PATIENCE);
+    patient.propose(padded("other", 1, 300_000)).unwrap();
+    patient.propose(append("quiet", 2)).unwrap();
     assert_eq!(next_number(&mut quiet), 2);
 }
 
@@ -489,10 +489,9 @@ fn subscribers_of_followers_do_not_wait_for_a_heartbeat() {
 /// A node that did not know the ports of the others counted as the whole cluster, and its subscribers had to read again.
 #[test]
 fn a_member_with_an_unknown_port_may_have_the_events() {
-    let cluster = Ledgers::with_short_timeout(3);
+    let cluster = Ledgers::with_event_bytes(short_timeouts(), &[0, 1 << 20, 1 << 20]);
     let writer = cluster.remote(2);
     let start = writer.position().unwrap();
-    cluster.servers[&1].keep_events(0).unwrap();
     writer.propose(&append("", 1)).unwrap();
     let mut local: Numbers = cluster.local(1).watch(start, Filter::ALL);
     assert!(matches!(local.wait(), Err(WatchError::Gap(_))));

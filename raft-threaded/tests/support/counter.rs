@@ -55,6 +55,7 @@ impl StateMachine for Counter {
 
 /// Proposes a command until it is accepted. Refused commands had no effect.
 pub fn add(client: &Client<Counter>, amount: u64) -> (u64, u64) {
+    let client = client.without_retries();
     eventually("a leader", || match client.propose(Serde(amount)) {
         Ok(reply) => Some(reply),
         Err(ClientError::Request(RequestError::Rejected(_) | RequestError::Superseded(_))) => None,

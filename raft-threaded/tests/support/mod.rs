@@ -18,6 +18,7 @@ mod elections;
 mod folders;
 mod frames;
 mod http;
+mod kills;
 mod ledger;
 mod log;
 mod mounts;
@@ -43,6 +44,7 @@ pub use self::elections::{
 pub use self::folders::{copy, lock_as_other_machine};
 pub use self::frames::{HEADER_BYTES, PREFIX_BYTES, first_frame};
 pub use self::http::{asked, get, metrics_as};
+pub use self::kills::{kill, kill_host};
 pub use self::ledger::*;
 pub use self::log::log;
 pub use self::mounts::{

@@ -165,7 +165,11 @@ impl Kind {
         };
         matches!(
             order,
-            AdminRequest::Attach(_) | AdminRequest::Change(_) | AdminRequest::AgreeVersion(_)
+            AdminRequest::Attach(_)
+                | AdminRequest::Change(_)
+                | AdminRequest::Replace(..)
+                | AdminRequest::Move(..)
+                | AdminRequest::AgreeVersion(_)
         )
     }
 

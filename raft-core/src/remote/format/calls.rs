@@ -80,6 +80,10 @@ pub enum AdminRequest {
     /// A request to a host itself, whichever group it names. The bytes and the reply are the driver's own. It has to answer at
     /// once, and to accept repetitions. The bytes follow the call.
     Host(#[serde(skip)] Bytes),
+    /// Puts the empty node at this address in the place of a member that has lost its disk.
+    Replace(NodeId, String),
+    /// Changes the address of a member, after checking that it answers there.
+    Move(NodeId, String),
 }
 
 /// A node that [`AdminRequest::Attach`] adds.
@@ -126,6 +130,8 @@ impl AdminRequest {
             Self::Init(..)
             | Self::Attach(_)
             | Self::Change(_)
+            | Self::Replace(..)
+            | Self::Move(..)
             | Self::AgreeVersion(_)
             | Self::Transfer(_) => true,
             Self::Status

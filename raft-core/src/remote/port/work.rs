@@ -243,7 +243,7 @@ impl<Q> Work<Q> {
             }
             Operation::Query(read, query) => {
                 let token = Some(self.token);
-                return Ok(read.submit(at, request, Cancellable { query, token }, replica));
+                return Ok(read.submit(at, request, Cancellable::new(query, token), replica));
             }
             Operation::Position => {
                 let consistency = Consistency::Linearizable;

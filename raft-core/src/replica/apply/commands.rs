@@ -43,6 +43,7 @@ impl<S: StateMachine> Executor<S> {
             beginning
         } else if let Some(session) = SessionId::of_ending(command) {
             self.sessions.end(session);
+            self.note_ended([session]);
             return Some(Ok(Effect::Registered(session)));
         } else {
             return self.execute_agreement(id, command);
@@ -68,8 +69,10 @@ impl<S: StateMachine> Executor<S> {
                 sessions_max,
                 reply_bytes_max,
             } => {
-                self.sessions
+                let evicted = self
+                    .sessions
                     .register(begun.0, sessions_max, reply_bytes_max);
+                self.note_ended(evicted);
                 Ok(Effect::Registered(begun))
             }
             ReplicatedRequest::Elapsed {
@@ -77,7 +80,10 @@ impl<S: StateMachine> Executor<S> {
                 session_timeout,
             } => {
                 match session_timeout {
-                    Some(timeout) => self.sessions.elapse(id.index, span, timeout),
+                    Some(timeout) => {
+                        let expired = self.sessions.elapse(id.index, span, timeout);
+                        self.note_ended(expired);
+                    }
                     None => self.sessions.pass(span),
                 }
                 self.elapsed.applied(id, self.now);

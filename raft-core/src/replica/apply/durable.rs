@@ -15,10 +15,12 @@ use crate::membership::versions::{CLUSTER_NAMES, Versions};
 use crate::node::Restored;
 use crate::primitives::{EntryId, Index};
 use crate::state::image::Image;
+use crate::state::sessions::client::SessionId;
 use crate::state::sessions::table::Sessions;
 
 use super::executor::Executor;
 use super::origin::{Kinship, Origin, Origins};
+use super::session_records::SessionRecords;
 use super::stopwatch::Method;
 use crate::replica::machine::outbox::take_events;
 use crate::replica::machine::panics::{MachineFailure, named};
@@ -50,6 +52,8 @@ pub(crate) struct Opened {
     pub(crate) agreed: Versions,
     /// `None` if the machine is in memory only.
     pub(crate) origins: Option<Box<Origins>>,
+    /// `None` unless the store has a record for each session.
+    pub(crate) records: Option<Box<SessionRecords>>,
 }
 
 /// The contents of [`Durable::sessions`]: the sessions, the agreement if there is one, and the origin if the agreement
@@ -59,12 +63,17 @@ struct Kept {
     sessions: Sessions,
     agreed: Versions,
     origin: Option<Origin>,
+    /// Whether the sessions are those in the records of the store.
+    is_from_records: bool,
 }
 
 impl Kept {
-    fn decode(mut bytes: &[u8]) -> Option<Self> {
+    fn decode(mut bytes: &[u8], records: Option<&[(u64, Vec<u8>)]>) -> Option<Self> {
         let mut kept = Self::default();
-        if !bytes.is_empty() {
+        if Sessions::is_summary(bytes) {
+            kept.sessions = Sessions::from_records(&mut bytes, records?).ok()?;
+            kept.is_from_records = true;
+        } else if !bytes.is_empty() {
             kept.sessions = Sessions::read(&mut bytes).ok()?;
         }
         if bytes.is_empty() {
@@ -111,12 +120,17 @@ pub(crate) fn check_accounted(
 pub(crate) fn open(
     restored: &mut Restored,
     durable: Option<&Durable>,
+    machine: &impl StateMachine,
 ) -> Result<Opened, RestoreError> {
+    let ask = || machine.stored_sessions();
+    let records = durable.and_then(|_| named("StateMachine::stored_sessions", None, ask));
     let (store, kept) = match durable {
-        Some(durable) => check(restored, durable)?,
+        Some(durable) => check(restored, durable, records.as_deref())?,
         None => (Store(None), Kept::default()),
     };
+    let stored = kept.is_from_records.then(|| store.holds());
     Ok(Opened {
+        records: records.map(|_| Box::new(SessionRecords::new(stored))),
         store,
         sessions: kept.sessions,
         agreed: kept.agreed,
@@ -124,13 +138,17 @@ pub(crate) fn open(
     })
 }
 
-fn check(restored: &mut Restored, durable: &Durable) -> Result<(Store, Kept), RestoreError> {
+fn check(
+    restored: &mut Restored,
+    durable: &Durable,
+    records: Option<&[(u64, Vec<u8>)]>,
+) -> Result<(Store, Kept), RestoreError> {
     let found = durable.applied;
     let base = restored.terms.base();
     let last = restored.terms.last();
     let mismatch = RestoreError::StateMachine { found, base, last };
     let bytes = durable.sessions.len() as u64;
-    let kept = Kept::decode(&durable.sessions).ok_or(RestoreError::Sessions { bytes })?;
+    let kept = Kept::decode(&durable.sessions, records).ok_or(RestoreError::Sessions { bytes })?;
     match kept
         .origin
         .map(|origin| origin.kinship(found.index, restored))
@@ -157,8 +175,11 @@ impl<S: StateMachine> Executor<S> {
     /// Encodes the parts of [`Kept`] for the machine's own store.
     fn sessions_bytes(&self, origin: Origin) -> Vec<u8> {
         let mut bytes = Vec::new();
-        let written = self.sessions.write(&mut bytes);
-        written.unwrap_or_else(|error| unreachable!("writing into memory failed: {error}"));
+        if self.records.is_some() {
+            self.sessions.put_summary(&mut bytes);
+        } else if let Err(error) = self.sessions.write(&mut bytes) {
+            unreachable!("writing into memory failed: {error}");
+        }
         if self.agreed != Versions::default() {
             bytes.extend_from_slice(&self.agreed.to_bytes());
         }
@@ -167,6 +188,13 @@ impl<S: StateMachine> Executor<S> {
             origin.put(&mut bytes);
         }
         bytes
+    }
+
+    /// Notes sessions whose records have to be deleted.
+    pub(super) fn note_ended(&mut self, sessions: impl IntoIterator<Item = SessionId>) {
+        if let Some(records) = &mut self.records {
+            records.note_ended(sessions);
+        }
     }
 
     /// Checks a command that the machine's own store claims to contain. A store that names no cluster is that of another one
@@ -200,6 +228,9 @@ impl<S: StateMachine> Executor<S> {
         {
             let origin = origins.advance_to(id.index);
             self.stopwatch.count(Method::Settle);
+            if let Some(records) = &mut self.records {
+                records.store(&self.sessions, id.index, &mut self.machine);
+            }
             let durable = Durable {
                 applied: id,
                 sessions: self.sessions_bytes(origin),

@@ -23,6 +23,7 @@ use super::failure::Failures;
 use super::frozen::Freezer;
 use super::origin::Origins;
 use super::replicated_clock::Elapsed;
+use super::session_records::SessionRecords;
 use super::stopwatch::{Method, Stopwatch};
 use super::unclaimed::Unclaimed;
 use super::{export, members};
@@ -60,6 +61,8 @@ pub(crate) struct Executor<S: StateMachine> {
     pub(crate) stopwatch: Stopwatch,
     /// Client sessions: replicated state beside the state machine.
     pub(crate) sessions: Sessions,
+    /// `None` unless the machine's own store has a record for each session.
+    pub(super) records: Option<Box<SessionRecords>>,
     /// Versions in the next entry that this program does not know.
     pub(super) outdated: Option<Versions>,
     pub(crate) elapsed: Elapsed,
@@ -98,6 +101,7 @@ impl<S: StateMachine> Executor<S> {
             now,
             applied: Index(0),
             sessions: opened.sessions,
+            records: opened.records,
             agreed: opened.agreed,
             outdated: None,
             elapsed: Elapsed::new(now),
@@ -249,6 +253,9 @@ impl<S: StateMachine> Executor<S> {
         self.stopwatch.ended(Method::Restore, id.index);
         // The state from which they came may have been wrong.
         named("Reply::drop", Some(id.index), || self.unclaimed = None);
+        if let Some(records) = &mut self.records {
+            records.note_replaced(&self.sessions);
+        }
         self.sessions = image.replica.sessions;
         self.agreed = image.replica.agreed;
         members::tell(
@@ -339,7 +346,7 @@ impl<S: StateMachine> Executor<S> {
     pub(crate) fn answer_request(
         &mut self,
         request: RequestId,
-        Cancellable { query, token }: Cancellable<S::Query>,
+        Cancellable { query, token, .. }: Cancellable<S::Query>,
     ) -> Result<S::Reply, RequestError> {
         let _running = token.as_ref().map(CancelToken::run).transpose()?;
         self.try_answer(query)

@@ -13,6 +13,7 @@ pub(crate) mod origin;
 mod overdue;
 mod prefetch;
 mod replicated_clock;
+mod session_records;
 pub(crate) mod stopwatch;
 pub(crate) mod task;
 mod unclaimed;

@@ -95,6 +95,12 @@ impl Command for Bytes {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Serde<T>(pub T);
 
+impl<T> From<T> for Serde<T> {
+    fn from(value: T) -> Self {
+        Self(value)
+    }
+}
+
 impl<T: Serialize + DeserializeOwned> Command for Serde<T> {
     fn encode(&self) -> Bytes {
         let mut out = Vec::new();

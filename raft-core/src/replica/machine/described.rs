@@ -21,6 +21,12 @@ use super::serde_image::write_checked;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Described<T>(pub T);
 
+impl<T> From<T> for Described<T> {
+    fn from(value: T) -> Self {
+        Self(value)
+    }
+}
+
 impl<T: Serialize + DeserializeOwned> Described<T> {
     /// Encodes a reply, for [`StateMachine::encode_reply`](super::StateMachine::encode_reply).
     pub fn encode_reply(reply: &T) -> Option<Bytes> {

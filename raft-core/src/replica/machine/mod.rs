@@ -305,6 +305,26 @@ pub trait StateMachine {
         let _ = durable;
     }
 
+    /// Returns the keys and records that [`StateMachine::store_session`] has left in the machine's
+    /// durable store, in any order.
+    ///
+    /// Implement both methods, so that a batch writes only the client sessions that it has changed.
+    /// By default it returns `None`, and each [`StateMachine::settle`] gets all sessions. A store can
+    /// change to records at any start, but not back.
+    ///
+    /// The replica asks at its start, and after `restore`.
+    fn stored_sessions(&self) -> Option<Vec<(u64, Vec<u8>)>> {
+        None
+    }
+
+    /// Sets the record of a client session, or deletes it if `record` is `None`. The key to delete
+    /// may be missing.
+    ///
+    /// The calls come directly before [`StateMachine::settle`]. Make them durable together with that.
+    fn store_session(&mut self, key: u64, record: Option<&[u8]>) {
+        let _ = (key, record);
+    }
+
     /// Returns an error after which the state cannot be trusted, such as a failed write to the machine's database. Keep
     /// the error in the method in which it occurs, return any value there, and report it here from then on.
     ///
@@ -330,6 +350,7 @@ pub struct Applied<C> {
 pub struct Durable {
     /// The last entry whose effect is in the store; [`EntryId::ZERO`] in a new store.
     pub applied: EntryId,
-    /// The replica's client sessions, agreed versions and cluster as of that entry; opaque to the machine.
+    /// The replica's client sessions, agreed versions and cluster as of that entry; opaque to the machine. With
+    /// [`StateMachine::stored_sessions`], it has only a summary of the sessions.
     pub sessions: Vec<u8>,
 }

@@ -25,6 +25,18 @@ pub(crate) struct CancelToken(Arc<AtomicU8>);
 pub(crate) struct Cancellable<Q> {
     pub(crate) query: Q,
     pub(crate) token: Option<CancelToken>,
+    /// Whether the driver takes the query back if it is refused.
+    pub(crate) is_lent: bool,
+}
+
+impl<Q> Cancellable<Q> {
+    pub(crate) const fn new(query: Q, token: Option<CancelToken>) -> Self {
+        Self {
+            query,
+            token,
+            is_lent: false,
+        }
+    }
 }
 
 /// Marks a request as running, until it is dropped.

@@ -71,7 +71,29 @@ impl<S: StateMachine> Replica<S> {
         consistency: Consistency,
         query: S::Query,
     ) {
-        self.query_cancellable(at, request, consistency, Cancellable { query, token: None });
+        self.query_cancellable(at, request, consistency, Cancellable::new(query, None));
+    }
+
+    /// Does the same, but keeps a query that is refused, so that a driver can repeat it without a
+    /// copy. After any error, the driver has to call [`Replica::take_refused_query`].
+    #[doc(hidden)]
+    pub fn lend_query(
+        &mut self,
+        at: Time,
+        request: RequestId,
+        consistency: Consistency,
+        query: S::Query,
+    ) {
+        let mut query = Cancellable::new(query, None);
+        query.is_lent = true;
+        self.query_cancellable(at, request, consistency, query);
+    }
+
+    /// Returns the query of [`Replica::lend_query`] after its error, unless the state machine has
+    /// seen it, or the replica has halted.
+    #[doc(hidden)]
+    pub fn take_refused_query(&mut self, request: RequestId) -> Option<S::Query> {
+        Some(self.requests.asked.remove(&request)?.query)
     }
 
     #[inline]
@@ -89,6 +111,8 @@ impl<S: StateMachine> Replica<S> {
                 consistency,
             };
             self.handle_admitted(Event { at, input });
+        } else {
+            self.requests.keep_if_lent(request, query);
         }
     }
 

@@ -33,7 +33,7 @@ use crate::replica::{Output, StateMachine};
 
 /// The requests that a replica has taken, until they wait for the state machine.
 pub(super) struct Requests<S: StateMachine> {
-    /// Queries whose read index is not known yet.
+    /// Queries whose read index is not known yet, and refused ones until the driver takes them back.
     pub(super) asked: BTreeMap<RequestId, Cancellable<S::Query>>,
     /// Number of queries and read barriers without a reply.
     pub(super) queries: usize,
@@ -59,6 +59,13 @@ impl<S: StateMachine> Requests<S> {
             barriers: None,
             pending_ids: PendingIds::default(),
             variants: KnownVariants::of::<S::Command>(),
+        }
+    }
+
+    /// Drops a query that was refused, unless the driver takes it back.
+    pub(super) fn keep_if_lent(&mut self, request: RequestId, query: Cancellable<S::Query>) {
+        if query.is_lent {
+            self.asked.insert(request, query);
         }
     }
 }

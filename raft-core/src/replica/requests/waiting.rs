@@ -249,7 +249,8 @@ impl<S: StateMachine> Replica<S> {
         let Some(queries) = self.waiting.queries.get_mut(&index) else {
             return;
         };
-        for (request, ..) in queries.extract_if(.., |(_, _, deadline)| *deadline <= now) {
+        for (request, query, _) in queries.extract_if(.., |(_, _, deadline)| *deadline <= now) {
+            self.requests.keep_if_lent(request, query);
             outputs.push(Output::failed(request, rejection));
             self.requests.queries -= 1;
         }

@@ -2,7 +2,6 @@
 //!
 //! Read first: dissertation §6.3.
 
-use alloc::collections::BTreeSet;
 use core::fmt;
 
 use serde::{Deserialize, Serialize};
@@ -20,6 +19,13 @@ pub const SESSION_WINDOW: u64 = 16;
 /// that a node of an earlier release has begun may lack the mark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct SessionId(pub EntryId);
+
+impl SessionId {
+    /// Returns the key of the session's record in a machine's own store.
+    pub(crate) const fn key(self) -> u64 {
+        self.0.index.0
+    }
+}
 
 impl fmt::Display for SessionId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -76,7 +82,8 @@ pub struct Serial {
 pub struct ClientSession {
     id: SessionId,
     next: u64,
-    open: BTreeSet<Sequence>,
+    /// A bit for each command without a reply. The lowest bit stands for the sequence before `next`.
+    open: u64,
 }
 
 impl ClientSession {
@@ -86,7 +93,7 @@ impl ClientSession {
         Self {
             id,
             next: 1,
-            open: BTreeSet::new(),
+            open: 0,
         }
     }
 
@@ -103,7 +110,7 @@ impl ClientSession {
             return None;
         }
         self.next = self.next.checked_add(1)?;
-        self.open.insert(sequence);
+        self.open = self.open << 1 | 1;
         self.again(sequence)
     }
 
@@ -112,7 +119,7 @@ impl ClientSession {
     pub fn again(&self, sequence: Sequence) -> Option<Serial> {
         let session = self.id;
         let lowest = self.lowest();
-        self.open.contains(&sequence).then_some(Serial {
+        (self.open & self.bit_of(sequence) != 0).then_some(Serial {
             session,
             sequence,
             lowest,
@@ -121,11 +128,24 @@ impl ClientSession {
 
     /// Marks a command as finished: it has a reply, or the client does not need one. It will not be sent again.
     pub fn answered(&mut self, sequence: Sequence) {
-        self.open.remove(&sequence);
+        self.open &= !self.bit_of(sequence);
+    }
+
+    /// Returns whether all commands have a reply.
+    pub(crate) const fn is_idle(&self) -> bool {
+        self.open == 0
     }
 
     fn lowest(&self) -> Sequence {
-        self.open.first().copied().unwrap_or(Sequence(self.next))
+        Sequence(self.next - u64::from(self.open.bit_width()))
+    }
+
+    /// Returns the bit of a sequence in `open`, or 0 if it is outside of the window.
+    fn bit_of(&self, sequence: Sequence) -> u64 {
+        match (self.next - 1).checked_sub(sequence.0) {
+            Some(age @ ..SESSION_WINDOW) => 1 << age,
+            Some(_) | None => 0,
+        }
     }
 }
 

@@ -1,6 +1,10 @@
-//! The encoding of client sessions in a snapshot.
+//! The encoding of client sessions in a snapshot, and in a machine's own store.
 //!
-//! Little-endian integers in a fixed layout: the clock, the marks, and each session with its results.
+//! Little-endian integers in a fixed layout: the clock, the marks, the number of sessions, and each
+//! session with its id and results.
+//!
+//! A store can keep each session as a record of its own. The rest is then a summary: `SUMMARY`,
+//! the clock, the marks, the number of sessions, and the last entry of any session.
 //!
 //! Invariant: equal sessions have equal bytes. Decoded sessions satisfy every rule of `Sessions`. A wrong count or
 //! length allocates no memory before its bytes are read.
@@ -22,6 +26,9 @@ use super::table::{Answer, MARKS_MAX, REPLY_BYTES_MAX, Session, Sessions};
 
 const LOST: u8 = 0;
 const KEPT: u8 = 1;
+/// Begins a summary. Read as the other layout, it has too many marks, so a program that knows no
+/// records refuses the store instead of losing its sessions.
+const SUMMARY: &[u8] = b"records1\xff\xff\xff\xff";
 
 impl Sessions {
     /// Writes the sessions as if no reply had been kept. Another version of the program may word its replies differently.
@@ -35,13 +42,7 @@ impl Sessions {
         sink: &mut dyn Sink,
     ) -> Result<(), ImageError> {
         let mut out = Vec::new();
-        out.put_u64_le(self.clock.0);
-        put_length(self.marks.len(), &mut out);
-        for (index, clock) in &self.marks {
-            out.put_u64_le(index.0);
-            out.put_u64_le(clock.0);
-        }
-        put_length(self.sessions.len(), &mut out);
+        self.put_head(&mut out);
         for (id, session) in &self.sessions {
             put_entry_id(&mut out, id.0);
             put_session(&mut out, session, reply);
@@ -50,6 +51,89 @@ impl Sessions {
         }
         sink.write(&out)
     }
+
+    fn put_head(&self, out: &mut Vec<u8>) {
+        out.put_u64_le(self.clock.0);
+        put_length(self.marks.len(), out);
+        for (index, clock) in &self.marks {
+            out.put_u64_le(index.0);
+            out.put_u64_le(clock.0);
+        }
+        put_length(self.sessions.len(), out);
+    }
+
+    /// Appends all but the sessions themselves.
+    pub(crate) fn put_summary(&self, out: &mut Vec<u8>) {
+        out.put_slice(SUMMARY);
+        self.put_head(out);
+        out.put_u64_le(self.last_change().0);
+    }
+
+    /// Returns the key and the record of each session that has changed after an entry.
+    pub(crate) fn records_after(&self, index: Index) -> impl Iterator<Item = (u64, Vec<u8>)> {
+        self.by_last.range(index.next()..).map(|(_, id)| {
+            let mut record = Vec::new();
+            put_entry_id(&mut record, id.0);
+            put_session(&mut record, &self.sessions[id], |answer| {
+                answer.reply.as_ref()
+            });
+            (id.key(), record)
+        })
+    }
+
+    /// Returns whether the bytes of a store begin with a summary.
+    pub(crate) fn is_summary(bytes: &[u8]) -> bool {
+        bytes.starts_with(SUMMARY)
+    }
+
+    /// Takes a summary from the bytes, and adds the records that it counts.
+    pub(crate) fn from_records(
+        bytes: &mut &[u8],
+        records: &[(u64, Vec<u8>)],
+    ) -> Result<Self, ImageError> {
+        take::<{ SUMMARY.len() }>(bytes)?;
+        let (mut sessions, count) = read_head(bytes)?;
+        let last_change = Index(take::<8>(bytes)?.get_u64_le());
+        for (key, record) in records {
+            let mut rest = &record[..];
+            let id = SessionId(get_entry_id(&mut take::<16>(&mut rest)?));
+            sessions.add(id, read_session(&mut rest, id)?)?;
+            if id.key() != *key || !rest.is_empty() {
+                return malformed("a record is the session with its key");
+            }
+        }
+        let is_complete = sessions.len() == records.len() && records.len() == count as usize;
+        if !is_complete || sessions.last_change() != last_change {
+            return malformed("the records were stored together with their summary");
+        }
+        Ok(sessions)
+    }
+
+    fn last_change(&self) -> Index {
+        self.by_last.keys().next_back().copied().unwrap_or_default()
+    }
+
+    /// Adds a session that was decoded.
+    fn add(&mut self, id: SessionId, session: Session) -> Result<(), ImageError> {
+        if self.by_last.insert(session.last, id).is_some() {
+            return malformed("two sessions have the same last entry");
+        }
+        self.answer_bytes += session.answer_bytes();
+        self.sessions.insert(id, Arc::new(session));
+        Ok(())
+    }
+}
+
+/// Reads the clock and the marks. Also returns the number of sessions.
+fn read_head(source: &mut dyn Source) -> Result<(Sessions, u32), ImageError> {
+    let mut head = take::<12>(source)?;
+    let mut sessions = Sessions::starting_at(Span(head.get_u64_le()));
+    sessions.marks = read_marks(source, head.get_u32_le(), sessions.clock)?;
+    let count = take::<4>(source)?.get_u32_le();
+    if count == 0 && !sessions.marks.is_empty() {
+        return malformed("there are marks, but no session");
+    }
+    Ok((sessions, count))
 }
 
 impl Image for Sessions {
@@ -58,10 +142,7 @@ impl Image for Sessions {
     }
 
     fn read(source: &mut dyn Source) -> Result<Self, ImageError> {
-        let mut head = take::<12>(source)?;
-        let mut sessions = Self::starting_at(Span(head.get_u64_le()));
-        sessions.marks = read_marks(source, head.get_u32_le(), sessions.clock)?;
-        let count = take::<4>(source)?.get_u32_le();
+        let (mut sessions, count) = read_head(source)?;
         for _ in 0..count {
             let id = SessionId(get_entry_id(&mut take::<16>(source)?));
             let session = read_session(source, id)?;
@@ -69,14 +150,7 @@ impl Image for Sessions {
             if last.is_some_and(|(last, _)| *last >= id) {
                 return malformed("sessions are in the order of their names");
             }
-            if sessions.by_last.insert(session.last, id).is_some() {
-                return malformed("two sessions have the same last entry");
-            }
-            sessions.answer_bytes += session.answer_bytes();
-            sessions.sessions.insert(id, Arc::new(session));
-        }
-        if sessions.is_empty() && !sessions.marks.is_empty() {
-            return malformed("there are marks, but no session");
+            sessions.add(id, session)?;
         }
         Ok(sessions)
     }

@@ -13,6 +13,7 @@
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::sync::Arc;
+use alloc::vec::Vec;
 
 use bytes::Bytes;
 
@@ -174,12 +175,19 @@ impl Sessions {
         self.clock
     }
 
-    /// Begins a session, whose id has the index of its entry. If there are too many, the longest inactive ones end.
-    pub(crate) fn register(&mut self, id: EntryId, sessions_max: u32, reply_bytes_max: u32) {
+    /// Begins a session, whose id has the index of its entry. If there are too many, the longest inactive ones end,
+    /// and are returned.
+    pub(crate) fn register(
+        &mut self,
+        id: EntryId,
+        sessions_max: u32,
+        reply_bytes_max: u32,
+    ) -> Vec<SessionId> {
         let last = self.by_last.keys().next_back();
         assert!(last < Some(&id.index), "entries are applied in order");
+        let mut ended = Vec::new();
         while self.sessions.len() >= sessions_max.max(1) as usize {
-            self.end_first();
+            ended.extend(self.end_first());
         }
         let session = Session {
             last: id.index,
@@ -189,6 +197,7 @@ impl Sessions {
         };
         self.by_last.insert(id.index, SessionId(id));
         self.sessions.insert(SessionId(id), Arc::new(session));
+        ended
     }
 
     /// Ends a session, unless it has ended already.
@@ -266,8 +275,13 @@ impl Sessions {
         self.clock = Span(self.clock.0.saturating_add(span.0));
     }
 
-    /// Advances the clock by the entry at `index`, and ends the sessions that were inactive for too long.
-    pub(crate) fn elapse(&mut self, index: Index, span: Span, session_timeout: Span) {
+    /// Advances the clock by the entry at `index`, and ends the sessions that were inactive for too long. Returns those.
+    pub(crate) fn elapse(
+        &mut self,
+        index: Index,
+        span: Span,
+        session_timeout: Span,
+    ) -> Vec<SessionId> {
         self.pass(span);
         let mut silent_before = Index(0);
         while let Some((mark, clock)) = self.marks.front().copied()
@@ -276,13 +290,15 @@ impl Sessions {
             self.marks.pop_front();
             silent_before = mark;
         }
+        let mut ended = Vec::new();
         while let Some((last, _)) = self.by_last.first_key_value()
             && *last < silent_before
         {
-            self.end_first();
+            ended.extend(self.end_first());
         }
         self.marks.push_back((index, self.clock));
         self.drop_marks();
+        ended
     }
 
     /// Removes marks that no session needs, and those above the limit.
@@ -301,12 +317,10 @@ impl Sessions {
         }
     }
 
-    fn end_first(&mut self) {
-        if let Some((_, id)) = self.by_last.pop_first()
-            && let Some(session) = self.sessions.remove(&id)
-        {
-            self.answer_bytes -= session.answer_bytes();
-        }
+    fn end_first(&mut self) -> Option<SessionId> {
+        let (_, id) = self.by_last.pop_first()?;
+        self.answer_bytes -= self.sessions.remove(&id)?.answer_bytes();
+        Some(id)
     }
 }
 
@@ -314,7 +328,6 @@ impl Sessions {
 mod tests {
     use super::*;
     use crate::state::image::Image;
-    use alloc::vec::Vec;
 
     /// Returns one session, begun by entry 1.
     fn sessions() -> (Sessions, SessionId) {
@@ -397,7 +410,7 @@ mod tests {
                             sessions.keep(serial, id, Some(alloc::vec![0; size.into()].into()));
                         }
                     }
-                    Some(_) | None => sessions.register(id, 3, 500),
+                    Some(_) | None => drop(sessions.register(id, 3, 500)),
                 }
             }
             let mut image = Vec::new();

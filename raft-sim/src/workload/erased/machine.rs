@@ -35,6 +35,8 @@ trait AnyMachine: Any {
     fn durable(&self) -> Option<Durable>;
     fn holds_data(&self) -> bool;
     fn settle(&mut self, durable: &Durable);
+    fn stored_sessions(&self) -> Option<Vec<(u64, Vec<u8>)>>;
+    fn store_session(&mut self, key: u64, record: Option<&[u8]>);
     fn fatal_error(&self) -> Option<String>;
 }
 
@@ -138,6 +140,14 @@ impl StateMachine for ErasedMachine {
         self.0.settle(durable);
     }
 
+    fn stored_sessions(&self) -> Option<Vec<(u64, Vec<u8>)>> {
+        self.0.stored_sessions()
+    }
+
+    fn store_session(&mut self, key: u64, record: Option<&[u8]>) {
+        self.0.store_session(key, record);
+    }
+
     fn holds_data(&self) -> bool {
         self.0.holds_data()
     }
@@ -236,6 +246,14 @@ impl<S: StateMachine<Reply: PartialEq + Debug> + ?Sized + 'static> AnyMachine fo
 
     fn settle(&mut self, durable: &Durable) {
         self.0.settle(durable);
+    }
+
+    fn stored_sessions(&self) -> Option<Vec<(u64, Vec<u8>)>> {
+        self.0.stored_sessions()
+    }
+
+    fn store_session(&mut self, key: u64, record: Option<&[u8]>) {
+        self.0.store_session(key, record);
     }
 
     fn holds_data(&self) -> bool {

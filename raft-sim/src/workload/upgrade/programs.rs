@@ -242,6 +242,14 @@ impl<Old: RemoteMachine, New: RemoteMachine> StateMachine for VersionedMachine<O
         either!(&mut self.program, machine => machine.settle(durable));
     }
 
+    fn stored_sessions(&self) -> Option<Vec<(u64, Vec<u8>)>> {
+        either!(&self.program, machine => machine.stored_sessions())
+    }
+
+    fn store_session(&mut self, key: u64, record: Option<&[u8]>) {
+        either!(&mut self.program, machine => machine.store_session(key, record));
+    }
+
     fn fatal_error(&self) -> Option<String> {
         self.error
             .get()

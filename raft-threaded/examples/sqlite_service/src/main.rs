@@ -18,7 +18,7 @@ use std::time::Duration;
 use clap::Parser;
 use raft_threaded::raft_core::replica::ImportOptions;
 use raft_threaded::raft_core::{NodeId, PeerList};
-use raft_threaded::{Server, ServerOptions, import, init_if_empty, mark_unfinished};
+use raft_threaded::{Server, ServerOptions, import, mark_unfinished};
 use tokio::runtime::Runtime;
 use tonic::service::Routes;
 use tonic::transport::server::TcpIncoming;
@@ -58,7 +58,6 @@ fn main() -> ExitCode {
 
 fn run(arguments: Arguments) -> Result<()> {
     let list = PeerList::new((1..).map(NodeId).zip(arguments.addresses));
-    let list = list.form_cluster().replace_lost();
     let first = NodeId(arguments.node.unwrap_or(1));
     list.check(first)?;
     // Nodes that created this folder could form an empty cluster while their volumes are missing.
@@ -85,12 +84,12 @@ fn run(arguments: Arguments) -> Result<()> {
             println!("created cluster {} on node {node}", imported.cluster);
             return Ok(());
         }
-        let server = start(node, listen(address, arguments.trusted_network)?, &folder)?;
-        // From here on, the nodes form their cluster, follow new addresses and replace lost disks.
-        server.set_peers(list.clone())?;
-        servers.push(server);
+        // With this list, the nodes form their cluster, follow new addresses and replace lost disks.
+        let options = ServerOptions::with_peers(node, folder.join("raft"), list.iter());
+        let socket = listen(address, arguments.trusted_network)?;
+        servers.push(start(options, socket, &folder)?);
     }
-    Ok(servers.into_iter().try_for_each(Server::wait)?)
+    Ok(servers.iter().try_for_each(Server::wait)?)
 }
 
 /// Opens the port of a node. The library cannot protect a custom transport, and this one
@@ -107,9 +106,7 @@ fn listen(address: &str, trusts_network: bool) -> Result<TcpListener> {
 }
 
 /// Starts a node, and serves its clients and peers.
-fn start(node: NodeId, socket: TcpListener, folder: &Path) -> Result<Server<Store>> {
-    let options = ServerOptions::new(folder.join("raft"), socket.local_addr()?);
-    init_if_empty(node, &options.data)?;
+fn start(options: ServerOptions, socket: TcpListener, folder: &Path) -> Result<Server<Store>> {
     let store = Store::open(folder)?;
     let file = store.file.clone();
     let mut routes = Routes::builder();
@@ -117,10 +114,8 @@ fn start(node: NodeId, socket: TcpListener, folder: &Path) -> Result<Server<Stor
         routes.add_service(peers::service(mailbox.clone()));
         Ok(Peers::new(mailbox))
     })?;
-    // The larger the database, the longer the log between two snapshots.
-    server.scale_snapshot_distance(2)?;
-    let session = server.client().to_async().session(Duration::from_secs(10));
-    routes.add_service(NotesServer::new(Service { session, file }));
+    let client = server.client().to_async().with_timeout(Duration::from_secs(10));
+    routes.add_service(NotesServer::new(Service { client, file }));
 
     let socket = TcpIncoming::from(tokio::net::TcpListener::from_std(socket)?);
     let grpc = tonic::transport::Server::builder().add_routes(routes.routes());

@@ -2,8 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use raft_threaded::AsyncSession;
-use raft_threaded::raft_core::replica::Serde;
+use raft_threaded::AsyncClient;
 use rusqlite::OptionalExtension;
 use tonic::{Request, Response, Status};
 
@@ -12,16 +11,15 @@ use crate::proto::{Id, Note};
 use crate::store::{Store, reader};
 
 pub struct Service {
-    pub session: AsyncSession<Store>,
+    pub client: AsyncClient<Store>,
     pub file: PathBuf,
 }
 
 #[tonic::async_trait]
 impl Notes for Service {
     async fn add(&self, request: Request<Note>) -> Result<Response<Id>, Status> {
-        // The session retries across elections, and the note is still inserted only once.
-        let command = Serde(request.into_inner().text);
-        let id = self.session.propose(&command).await;
+        // The client retries across elections, and the note is still inserted only once.
+        let id = self.client.propose(request.into_inner().text).await;
         // Not `unavailable`, which invites a retry: the note may have been stored.
         let id = id.map_err(|error| Status::unknown(error.to_string()))?;
         Ok(Response::new(Id { id }))
@@ -29,7 +27,7 @@ impl Notes for Service {
 
     async fn get(&self, request: Request<Id>) -> Result<Response<Note>, Status> {
         // Afterwards, the database of this node contains every write that any node acknowledged.
-        self.session.read_barrier().await.map_err(unavailable)?;
+        self.client.read_barrier().await.map_err(unavailable)?;
         let file = self.file.clone();
         let read = tokio::task::spawn_blocking(move || select(&file, request.get_ref().id));
         match read.await.map_err(unavailable)?.map_err(unavailable)? {

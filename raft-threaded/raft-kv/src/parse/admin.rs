@@ -158,9 +158,7 @@ pub(crate) fn outcome(outcome: AdminOutcome) -> Reply {
         AdminOutcome::Snapshot(id) | AdminOutcome::Node(Outcome::Changed(id)) => {
             Reply::text(id.to_string())
         }
-        AdminOutcome::Node(Outcome::Transferred(_) | Outcome::Emptied) | AdminOutcome::Set => {
-            Reply::OK
-        }
+        AdminOutcome::Node(Outcome::Transferred(_) | Outcome::Emptied) => Reply::OK,
         AdminOutcome::Node(Outcome::Alone { committed, last }) => Reply::fields([
             ("committed", Reply::number(committed.0)),
             ("last", Reply::number(last.0)),

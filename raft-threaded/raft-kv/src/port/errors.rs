@@ -123,7 +123,8 @@ pub(super) fn refusal(error: &ClientError) -> String {
         ClientError::NoCluster { .. }
         | ClientError::NotAMember { .. }
         | ClientError::Removed { .. } => format!("NOTMEMBER {error}"),
-        ClientError::Overloaded => format!("BUSY {error}"),
+        ClientError::Overloaded | ClientError::TimedOut => format!("BUSY {error}"),
+        ClientError::Closed => format!("CLUSTERDOWN {error}"),
         ClientError::Stopped => format!("UNKNOWN {error}"),
         ClientError::OtherNode { .. }
         | ClientError::Occupied { .. }

@@ -22,8 +22,8 @@ fn start(data: &Path) -> Host<Counter> {
 /// Creates a group, and writes to it.
 fn create(host: &Host<Counter>, group: GroupId) {
     host.create(group, &[HOST]).unwrap();
-    let mut session = host.client(group).unwrap().session(PATIENCE);
-    session.propose(&Serde(2)).unwrap();
+    let client = host.client(group).unwrap().with_timeout(PATIENCE);
+    client.propose(Serde(2)).unwrap();
 }
 
 /// Creates the data folder of a host with a group, and starts the host.

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use raft_core::NodeId;
 use raft_kv::resp::{Link, Reply};
 use raft_kv::{Access, KvClient, KvClientOptions, KvOptions, KvServer};
-use raft_threaded::{InitialMember, ServerOptions, init};
+use raft_threaded::{InitialMember, ServerOptions, ServerStatus, init};
 
 use crate::support::{PATIENCE, check_names_both, eventually, free_port};
 
@@ -28,7 +28,9 @@ fn a_kv_client_uses_a_cluster_that_was_created_again_only_by_choice_and_in_a_new
             access: Access::default(),
         };
         let server = KvServer::start(options).unwrap();
-        eventually("a leader", || server.reader()().ok());
+        eventually("a leader", || {
+            server.status().filter(ServerStatus::is_leader)
+        });
         server
     };
     let client = |follows_recovery| {

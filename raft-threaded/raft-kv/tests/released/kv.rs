@@ -89,7 +89,7 @@ fn half_way() -> Members {
 }
 
 fn members(server: &KvServer) -> Members {
-    let status = server.watcher()().expect("it runs");
+    let status = server.status().expect("it runs");
     [status.voters, status.outgoing, status.learners]
 }
 

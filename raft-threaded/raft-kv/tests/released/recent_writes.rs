@@ -56,6 +56,6 @@ pub(super) fn check(folder: &Path) {
     options.node.holds_versions = true;
     let (server, mut client) = start(options);
     carry_out(&mut client, STATE);
-    let stored = server.watcher()().unwrap().node.agreed_version;
+    let stored = server.status().unwrap().node.agreed_version;
     assert!(stored >= 3, "version {stored} of the commands");
 }

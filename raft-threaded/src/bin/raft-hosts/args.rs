@@ -15,7 +15,7 @@ const GROUPS_MAX: u64 = 1 << 20;
 /// The longest time in an argument: a week.
 const SECONDS_MAX: u64 = 7 * 24 * 3_600;
 
-/// Operates the hosts of any program through their client ports.
+/// Operates the hosts or servers of any program through their client ports.
 ///
 /// Each command can be repeated after an error or an interruption.
 #[derive(Debug, Parser)]
@@ -188,6 +188,91 @@ pub(crate) enum Command {
         #[arg(value_parser = groups)]
         groups: Groups,
     },
+    /// Enable a version of the commands in all groups, once all hosts know it.
+    ///
+    /// Afterwards, the replicas of an earlier program refuse to run.
+    Agree { version: u32 },
+    /// Operate a cluster of servers with one group, instead of hosts.
+    #[command(subcommand)]
+    Server(ServerCommand),
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum ServerCommand {
+    /// Show the status of all members, or of some nodes.
+    Status {
+        #[arg(value_parser = list_of(node))]
+        nodes: Vec<List<NodeId>>,
+    },
+    /// Check that all members answer, follow one leader, and have no serious trouble.
+    Check {
+        /// Repeat the check for so long until it passes, in seconds or as 5m.
+        #[arg(long, value_name = "SECONDS", default_value = "0", value_parser = seconds)]
+        wait: Duration,
+    },
+    /// List the members.
+    Members,
+    /// Add empty nodes that are running.
+    Attach {
+        /// The nodes with their addresses for peers.
+        #[arg(value_name = "ID=HOST:PORT,...", value_parser = host_list, required = true)]
+        nodes: Vec<List<(NodeId, String)>>,
+        /// Give them no vote.
+        #[arg(long)]
+        learners: bool,
+    },
+    /// Remove members.
+    Detach {
+        #[arg(value_parser = list_of(node), required = true)]
+        nodes: Vec<List<NodeId>>,
+    },
+    /// Make a learner a voter.
+    Promote {
+        #[arg(value_parser = node)]
+        node: NodeId,
+    },
+    /// Make a voter a learner.
+    Demote {
+        #[arg(value_parser = node)]
+        node: NodeId,
+    },
+    /// Put an empty node in the place of a member that has lost its disk.
+    Replace {
+        #[arg(value_parser = node)]
+        node: NodeId,
+        /// The address for peers at which the empty node runs.
+        #[arg(value_name = "HOST:PORT", value_parser = port)]
+        address: String,
+    },
+    /// Change the address of a member, which has to answer there.
+    Move {
+        #[arg(value_parser = node)]
+        node: NodeId,
+        /// Its new address for peers.
+        #[arg(value_name = "HOST:PORT", value_parser = port)]
+        address: String,
+        /// Skip the check, for a member that is down.
+        #[arg(long)]
+        force: bool,
+    },
+    /// Transfer leadership to a voter, by default to the most suitable one.
+    Transfer {
+        #[arg(value_parser = node)]
+        node: Option<NodeId>,
+    },
+    /// Back up the state of a node into a new file on this machine.
+    Backup {
+        #[arg(value_parser = node)]
+        node: NodeId,
+        file: PathBuf,
+        /// Save what the node has applied, even without a leader. Acknowledged writes may be missing.
+        #[arg(long)]
+        stale: bool,
+    },
+    /// Enable a version of the commands, once all members know it.
+    ///
+    /// Afterwards, an earlier program refuses to run.
+    Agree { version: u32 },
 }
 
 /// The groups in one argument.
@@ -216,11 +301,15 @@ impl Arguments {
     pub(crate) fn read() -> Self {
         let target = Target::augment_args(clap::Command::new("target"));
         let copied = || target.get_arguments().filter(|arg| !arg.is_global_set());
-        let mut program = Self::command().mut_subcommands(|command| command.args(copied()));
+        let with_copies = |command: clap::Command| command.args(copied());
+        let mut program = Self::command()
+            .mut_subcommands(|command| with_copies(command).mut_subcommands(with_copies));
         let matches = program.get_matches_mut();
         let arguments = Self::from_arg_matches(&matches).and_then(|mut arguments| {
-            if let Some((_, later)) = matches.subcommand() {
+            let mut level = &matches;
+            while let Some((_, later)) = level.subcommand() {
                 arguments.target.add(Target::from_arg_matches(later)?)?;
+                level = later;
             }
             Ok(arguments)
         });
@@ -267,6 +356,10 @@ fn number(text: &str, what: &str) -> Result<u64, String> {
 
 fn host(text: &str) -> Result<NodeId, String> {
     number(text, "the id of a host").map(NodeId)
+}
+
+fn node(text: &str) -> Result<NodeId, String> {
+    number(text, "the id of a node").map(NodeId)
 }
 
 fn group(text: &str) -> Result<GroupId, String> {

@@ -92,7 +92,12 @@ impl Connection {
         RemoteAdmin::new(options).map_err(Failure::usage)
     }
 
-    fn survey_timeout(&self) -> Duration {
+    /// Returns a client of a cluster of servers, in place of hosts.
+    pub(crate) fn of_servers(&self) -> Result<RemoteAdmin, Failure> {
+        RemoteAdmin::new(self.options.clone()).map_err(Failure::usage)
+    }
+
+    pub(crate) fn survey_timeout(&self) -> Duration {
         self.options.timeout.min(SURVEY_TIMEOUT)
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! Invariant: a command prints all that it has found, and fails if a host has not answered.
 
+use std::fmt::Display;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -119,7 +120,7 @@ pub(crate) fn replicas(hosts: &Connection, group: GroupId) -> Result<Outcome, Fa
     let mut replicas = Vec::new();
     let mut problems = Vec::new();
     for (host, status) in survey(info.stores.iter().copied(), |host| admin.status(host)) {
-        let Some(status) = answer_of(host, status, &mut problems) else {
+        let Some(status) = answer_of(format_args!("host {host}"), status, &mut problems) else {
             continue;
         };
         replicas.push(json!({
@@ -164,7 +165,7 @@ pub(crate) fn status(hosts: &Connection, chosen: &[NodeId]) -> Result<Outcome, F
     for (host, status) in survey(hosts.hosts_or_all(chosen)?, |host| {
         Status::ask(&remote, host)
     }) {
-        let Some(status) = answer_of(host, status, &mut problems) else {
+        let Some(status) = answer_of(format_args!("host {host}"), status, &mut problems) else {
             continue;
         };
         let mut notes = status.problems();
@@ -196,7 +197,9 @@ pub(crate) fn troubles(hosts: &Connection, chosen: &[NodeId]) -> Result<Outcome,
     let mut replicas = Vec::new();
     let mut problems = Vec::new();
     for (host, found) in survey(hosts.hosts_or_all(chosen)?, |host| remote.troubles(host)) {
-        for replica in answer_of(host, found, &mut problems).unwrap_or_default() {
+        for replica in
+            answer_of(format_args!("host {host}"), found, &mut problems).unwrap_or_default()
+        {
             lines.push(format!(
                 "host {host}, group {}: {}",
                 replica.group,
@@ -242,7 +245,7 @@ pub(crate) fn check_cluster(hosts: &Connection) -> Result<Outcome, Failure> {
     for (host, status) in survey(report.answered.iter().copied(), |host| {
         Status::ask(&remote, host)
     }) {
-        let Some(status) = answer_of(host, status, &mut problems) else {
+        let Some(status) = answer_of(format_args!("host {host}"), status, &mut problems) else {
             continue;
         };
         problems.extend(
@@ -260,17 +263,12 @@ pub(crate) fn check_cluster(hosts: &Connection) -> Result<Outcome, Failure> {
     }
 
     let warnings = Vec::from_iter(fragile_groups(&report));
-    let fields = json!({ "problems": problems, "warnings": warnings });
-    let mut lines = Vec::from_iter(warnings.iter().map(|text| format!("warning: {text}")));
-    if problems.is_empty() {
-        let (hosts, groups) = (report.answered.len(), report.groups.len());
-        lines.push(format!(
-            "all {hosts} hosts answer, and all {groups} groups have a leader"
-        ));
-        return Ok(Outcome { lines, fields });
-    }
-    lines.extend(problems);
-    Outcome { lines, fields }.unless(&["the cluster is not healthy".to_string()])
+    let summary = format!(
+        "all {} hosts answer, and all {} groups have a leader",
+        report.answered.len(),
+        report.groups.len()
+    );
+    Outcome::of_check(&problems, &warnings, summary)
 }
 
 /// Returns a warning if groups have too few voters to tolerate a failure. That may be intended.
@@ -324,13 +322,13 @@ pub(crate) fn repeat(
     }
 }
 
-/// Returns the answer of a host, or adds its error to the problems.
-fn answer_of<T>(
-    host: NodeId,
+/// Returns the answer of a host or node, or adds its error to the problems.
+pub(crate) fn answer_of<T>(
+    asked: impl Display,
     result: Result<T, impl ToString>,
     problems: &mut Vec<String>,
 ) -> Option<T> {
-    let note = |error: String| problems.push(format!("host {host}: {error}"));
+    let note = |error: String| problems.push(format!("{asked}: {error}"));
     result.map_err(|error| error.to_string()).map_err(note).ok()
 }
 

@@ -1,7 +1,7 @@
-//! `raft-hosts`: operates the hosts of any program through their client ports.
+//! `raft-hosts`: operates the hosts or servers of any program through their client ports.
 //!
 //! Read first: `docs/operating-hosts.md`. [`inspect`] has the commands that only read, and
-//! [`operate`] those that change something.
+//! [`operate`] those that change something. [`servers`] has all for a cluster of servers.
 //!
 //! Invariant: it uses only the public API, so a program can do all that it does.
 
@@ -11,6 +11,7 @@ mod inspect;
 mod operate;
 mod outcome;
 mod progress;
+mod servers;
 
 use std::process::ExitCode;
 
@@ -56,5 +57,7 @@ fn run(hosts: &Connection, command: Command) -> Result<Outcome, Failure> {
         Command::Backup { folder, .. } => operate::backup(hosts, &folder),
         Command::Restore { folder, map } => operate::restore(hosts, &folder, &map.concat()),
         Command::AllowWrites { groups } => operate::allow_writes(hosts, groups),
+        Command::Agree { version } => operate::agree(hosts, version),
+        Command::Server(command) => servers::run(hosts, command),
     }
 }

@@ -226,6 +226,13 @@ pub(crate) fn allow_writes(hosts: &Connection, groups: Groups) -> Result<Outcome
     }))
 }
 
+pub(crate) fn agree(hosts: &Connection, version: u32) -> Result<Outcome, Failure> {
+    let report = hosts.remote.agree_version(version, bar("agreeing"))?;
+    Ok(done(&report, |groups| {
+        format!("version {version} is enabled in {groups}")
+    }))
+}
+
 /// Returns the failure of a restore, and names the map if that is the cause.
 fn blame_map(error: AdminError, map: &[Renaming]) -> Failure {
     let is_cause = if let AdminError::Obstacle(ProcedureError::UnknownHost(host)) = error {

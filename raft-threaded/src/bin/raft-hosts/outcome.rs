@@ -62,6 +62,22 @@ impl Outcome {
         outcome
     }
 
+    /// Returns the outcome of a check, which says `summary` if it has found no problem.
+    pub(crate) fn of_check(
+        problems: &[String],
+        warnings: &[String],
+        summary: String,
+    ) -> Result<Self, Failure> {
+        let fields = json!({ "problems": problems, "warnings": warnings });
+        let mut lines = Vec::from_iter(warnings.iter().map(|text| format!("warning: {text}")));
+        if problems.is_empty() {
+            lines.push(summary);
+            return Ok(Self { lines, fields });
+        }
+        lines.extend_from_slice(problems);
+        Self { lines, fields }.unless(&["the cluster is not healthy".to_string()])
+    }
+
     fn of_groups(unfinished: impl Iterator<Item = (u64, impl Display)>) -> Self {
         let mut lines = Vec::new();
         let mut items = Vec::new();
@@ -102,6 +118,12 @@ impl Failure {
     /// Replaces the message, and keeps the details.
     pub(crate) fn saying(self, message: String) -> Self {
         Self { message, ..self }
+    }
+}
+
+impl From<RemoteError> for Failure {
+    fn from(error: RemoteError) -> Self {
+        AdminError::from(error).into()
     }
 }
 

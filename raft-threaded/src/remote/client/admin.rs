@@ -18,7 +18,7 @@ use serde::de::DeserializeOwned;
 
 use super::RemoteClient;
 use crate::error::remote::RemoteError;
-use crate::membership::{Joiner, MemberRole};
+use crate::membership::{Force, Joiner, MemberRole, Move};
 use crate::os::clock::{self, after};
 use crate::remote::options::RemoteOptions;
 use crate::storage::folder::backup::{BackupError, save_backup, save_export};
@@ -111,6 +111,11 @@ impl RemoteAdmin {
         self.read_status(Some(node), AdminRequest::Status)
     }
 
+    /// Returns the status of any node that answers, even without a leader.
+    pub fn any_status(&self) -> Result<RemoteStatus, RemoteError> {
+        self.read_status(None, AdminRequest::Status)
+    }
+
     /// Returns the members according to a node that has contact with the leader. It may not know of the very latest change.
     pub fn members(&self) -> Result<Vec<RemoteMember>, RemoteError> {
         Ok(self.read_status(None, AdminRequest::Members)?.members)
@@ -133,7 +138,32 @@ impl RemoteAdmin {
         self.change_membership(MembershipChange::new(changes))
     }
 
-    /// Promotes, demotes or moves members, as [`Client::change_membership`](crate::Client::change_membership).
+    /// Replaces a member that has lost its disk, as [`Client::replace`](crate::Client::replace).
+    pub fn replace(
+        &self,
+        node: NodeId,
+        address: impl Into<String>,
+    ) -> Result<EntryId, RemoteError> {
+        self.order_value(None, AdminRequest::Replace(node, address.into()))
+    }
+
+    /// Changes the address of a member, as [`Client::set_address`](crate::Client::set_address).
+    pub fn set_address(
+        &self,
+        node: NodeId,
+        address: impl Into<String>,
+        force: Force,
+    ) -> Result<EntryId, RemoteError> {
+        let address = address.into();
+        match force {
+            Force::No => self.order_value(None, AdminRequest::Move(node, address)),
+            Force::Yes => {
+                self.change_membership(MembershipChange::new([Move { node, address }.change()]))
+            }
+        }
+    }
+
+    /// Promotes or demotes members, as [`Client::change_membership`](crate::Client::change_membership).
     pub fn change_membership(&self, change: MembershipChange) -> Result<EntryId, RemoteError> {
         self.order_value(None, AdminRequest::Change(change))
     }

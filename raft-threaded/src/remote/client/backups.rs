@@ -16,9 +16,10 @@ use std::fs::{self, DirEntry, File};
 use std::path::{Path, PathBuf};
 use std::{io, thread};
 
+use crate::error::remote::RemoteError;
 use raft_core::collections::{IdMap, set_of, sort, sort_by_key};
 use raft_core::groups::{GroupHosts, GroupInfo, Procedure, ProcedureError, Report};
-use raft_core::{ClusterId, GroupId, MemberChange, MembershipChange, NodeId};
+use raft_core::{ClusterId, EntryId, GroupId, MemberChange, MembershipChange, NodeId};
 use serde::{Deserialize, Serialize};
 use tracing::warn;
 
@@ -231,14 +232,54 @@ impl RemoteHosts {
         &self,
         groups: impl IntoIterator<Item = GroupId>,
     ) -> Result<Report, AdminError> {
+        let change = || MembershipChange::new([MemberChange::AwaitVoters { voters: 0 }]);
         let listed = self.admin().list()?;
-        let allow = |group| {
-            let info = info_of(&listed, group).ok_or("no host that answers has the group")?;
-            let change = MembershipChange::new([MemberChange::AwaitVoters { voters: 0 }]);
-            let changed = self.admin_of(info).change_membership(change);
-            changed.map(drop).map_err(|error| error.to_string())
+        self.order_all(
+            &listed,
+            groups,
+            |admin| admin.change_membership(change()),
+            |_| {},
+        )
+    }
+
+    /// Lets the members of all groups agree on a version of the commands, as
+    /// [`Client::agree_version`](crate::Client::agree_version) does in one.
+    ///
+    /// # Errors
+    ///
+    /// If a group has no leader, or a member that does not know the version. The other groups have
+    /// agreed. Also if a host is silent, because it may have further groups.
+    pub fn agree_version(
+        &self,
+        version: u32,
+        progress: impl FnMut(&Report),
+    ) -> Result<Report, AdminError> {
+        let listed = self.admin().list()?;
+        let groups = listed.groups.iter().map(|info| info.group);
+        let agree = |admin: RemoteAdmin| admin.agree_version(version);
+        let mut report = self.order_all(&listed, groups, agree, progress)?;
+        if listed.silent.is_empty() && listed.cut_off.is_none() {
+            return Ok(report);
+        }
+        report.silent = listed.silent;
+        report.cut_off = listed.cut_off;
+        Err(AdminError::Incomplete(Box::new(report)))
+    }
+
+    /// Gives an order in each of these groups.
+    fn order_all(
+        &self,
+        listed: &Report,
+        groups: impl IntoIterator<Item = GroupId>,
+        order: impl Fn(RemoteAdmin) -> Result<EntryId, RemoteError> + Sync,
+        progress: impl FnMut(&Report),
+    ) -> Result<Report, AdminError> {
+        let give = |group| {
+            let info = info_of(listed, group).ok_or("no host that answers has the group")?;
+            let result = order(self.admin_of(info));
+            result.map(drop).map_err(|error| error.to_string())
         };
-        let Results { report, failed } = in_parallel(groups.into_iter(), allow, |_| {});
+        let Results { report, failed } = in_parallel(groups.into_iter(), give, progress);
         if failed.is_empty() {
             return Ok(report);
         }

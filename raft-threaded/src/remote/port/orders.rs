@@ -9,7 +9,7 @@ use raft_core::{ChangeRefusal, IdentityRefusal, Outcome, Rejection, TransferRefu
 
 use crate::error::ClientError;
 use crate::error::retry::Failure;
-use crate::membership::{Joiner, MemberRole};
+use crate::membership::{Force, Joiner, MemberRole, Move};
 use crate::runtime::request::{AdminOp, AdminOutcome, LeaderOp, LocalOp, MemberOp};
 
 /// The way in which a node carries out an order.
@@ -29,6 +29,15 @@ pub(super) fn execution(order: AdminRequest) -> Result<Execution, Response> {
             expect: None,
         }),
         AdminRequest::Change(change) => AdminOp::Members(MemberOp::Change(change)),
+        AdminRequest::Replace(node, address) => AdminOp::Members(MemberOp::Replace {
+            place: Move { node, address },
+            expect: None,
+        }),
+        AdminRequest::Move(node, address) => AdminOp::Members(MemberOp::Move {
+            to: Move { node, address },
+            expect: None,
+            force: Force::No,
+        }),
         AdminRequest::AgreeVersion(version) => AdminOp::AgreeVersion(version),
         AdminRequest::Transfer(to) => AdminOp::Leader(LeaderOp::Transfer(to)),
         AdminRequest::Snapshot => AdminOp::Local(LocalOp::Snapshot),
@@ -77,7 +86,7 @@ pub(super) fn response<R>(outcome: AdminOutcome) -> Response<R> {
         AdminOutcome::Part(Ok(part)) => Response::value(&part.total, &part.bytes),
         AdminOutcome::Part(Err(error)) => Response::failed(Failure::Refused, error),
         AdminOutcome::Recorded(pieces) => Response::value(&(), &pieces.concat()),
-        AdminOutcome::Node(_) | AdminOutcome::Set => {
+        AdminOutcome::Node(_) => {
             unreachable!("no order has the outcome {outcome:?}")
         }
     }

@@ -60,8 +60,8 @@ fn start(change: impl FnOnce(&mut ClientPort)) -> (Network, Server<Bulk>, Socket
     let disk = Network::init(&[NodeId(1)]).unwrap().remove(0);
     let options = NetworkOptions::default();
     let server = network.start(options, disk, Bulk::default()).unwrap();
-    let session = server.client().session(Duration::from_secs(60));
-    session.query(&0).expect("a leader");
+    let client = server.client().with_timeout(Duration::from_secs(60));
+    client.query(0_usize).expect("a leader");
     let mut port = ClientPort::new("127.0.0.1:0".parse().unwrap());
     change(&mut port);
     let address = server.serve_clients(port).unwrap();

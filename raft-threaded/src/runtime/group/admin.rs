@@ -1,7 +1,7 @@
 //! Administrative requests to a node: leadership, versions and its own store.
 
 use bytes::Bytes;
-use raft_core::replica::{Admin, ReplicaInput, SnapshotRefusal};
+use raft_core::replica::{Admin, SnapshotRefusal};
 use raft_core::{ClusterId, Input, Outcome, RequestId, RoleKind, StorageId, Time};
 
 use super::{Group, SendMachine};
@@ -131,10 +131,6 @@ impl<S: SendMachine, F: Front<S>> Group<'_, S, F> {
                 self.answer_admin(io, request, Ok(AdminOutcome::Recorded(pieces)));
             }
             LocalOp::History(number) => self.read_history(io, request, number)?,
-            LocalOp::Set(setting) => {
-                self.replica.report(io.now, ReplicaInput::Set(setting));
-                self.answer_admin(io, request, Ok(AdminOutcome::Set));
-            }
         }
         Ok(())
     }

@@ -6,11 +6,13 @@ use raft_core::engine::AskError;
 use raft_core::groups::ReplicaId;
 use raft_core::remote::{Response, Work};
 use raft_core::replica::{Position, ReplicaInput, StateMachine};
-use raft_core::{ClusterId, PeerList, RequestId};
+use raft_core::{ClusterId, PeerList, RequestId, Time};
 
 use super::machine_calls::Inspect;
 use super::publisher::Update;
 use super::replies::{Completion, Waiter};
+use super::requests::discard;
+use super::retries::Repeatable;
 use super::{Group, SendMachine};
 use crate::error::ClientError;
 use crate::error::peers::PeersError;
@@ -27,6 +29,8 @@ use crate::transport::Reported;
 pub(crate) enum Call<S: StateMachine> {
     /// A request of a client in this process.
     Request(Request<S>, Waiter<S::Reply>),
+    /// The same, to be repeated until this time.
+    Retried(Repeatable<S>, Waiter<S::Reply>, Time),
     /// A request of a remote client.
     Remote(Box<Work<S::Query>>, Completion<Response<S::Reply>>),
     /// An order of a remote client that takes the node for a member of this cluster. If it is not, the request ends as
@@ -46,8 +50,27 @@ pub(crate) enum Call<S: StateMachine> {
     Advertise(String),
     /// Work with other nodes outside of consensus, which only servers have.
     Peers(PeersCall),
-    /// Shut down cleanly.
-    Shutdown,
+    /// Begin a planned stop.
+    PlanStop,
+    /// Close the log and stop, without finishing any request.
+    Stop,
+}
+
+impl<S: StateMachine> Call<S> {
+    /// Tells the client of a request that a planned stop has not accepted it. Any other call is
+    /// dropped, which says that the server has stopped.
+    pub(crate) fn refuse(self) {
+        if let Self::Request(request, waiter) | Self::InCluster(_, request, waiter) = self {
+            waiter.end(Err(ClientError::Closed));
+            discard(request);
+        } else if let Self::Retried(request, waiter, _) = self {
+            waiter.end(Err(ClientError::Closed));
+            discard(request);
+        } else if let Self::Remote(work, done) = self {
+            done.end(Err(ClientError::Closed));
+            discard(work);
+        }
+    }
 }
 
 /// A call about other nodes.
@@ -107,6 +130,9 @@ impl<S: SendMachine, F: Front<S>> Group<'_, S, F> {
                 let id = self.wait_for(waiter);
                 self.on_request(io, id, request);
             }
+            Call::Retried(request, waiter, deadline) => {
+                self.on_retried(io, request, waiter, deadline);
+            }
             Call::Remote(work, done) => self.on_work(io, *work, done),
             Call::Inspect(inspect) => self.state.reads.inspections.push(inspect),
             Call::Read(request, pieces) => {
@@ -127,7 +153,8 @@ impl<S: SendMachine, F: Front<S>> Group<'_, S, F> {
                 .replica
                 .report(io.now, ReplicaInput::ClientAddress(address)),
             Call::Peers(_) => unreachable!("a server takes these calls itself"),
-            Call::Shutdown => io.stopping = Some(Ok(())),
+            Call::PlanStop => io.plan_stop(None),
+            Call::Stop => io.stop(Ok(())),
         }
     }
 

@@ -11,9 +11,11 @@ mod membership;
 pub(crate) mod publisher;
 pub(crate) mod replies;
 pub(crate) mod requests;
+pub(crate) mod retries;
 
 use raft_core::engine::AdminRequest;
 use raft_core::groups::ReplicaId;
+use raft_core::remote::internal::Retries;
 use raft_core::replica::{
     MachineFailure, Notice, Output, Position, Replica, ReplicaInput, RequestError, StateMachine,
 };
@@ -25,6 +27,7 @@ use self::calls::CallOutlet;
 use self::machine_calls::MachineReads;
 use self::publisher::Publisher;
 use self::replies::Waiter;
+use self::retries::Retried;
 use crate::error::ClientError;
 use crate::runtime::front::Front;
 use crate::runtime::leadership::Subscribers;
@@ -58,14 +61,20 @@ pub(crate) struct Group<'a, S: StateMachine, F> {
 }
 
 /// The clients of a replica, and its reports.
-// The three fields that every request uses come first, so that they share few cache lines.
+// The four fields that every request uses come first, so that they share few cache lines.
 #[repr(C)]
 pub(crate) struct GroupState<S: StateMachine, F> {
     /// Whether a write was accepted since the last input of the node, so that further requests need no check.
     pub(crate) takes_writes: bool,
     pub(crate) ids: RequestIds,
     pub(super) waiters: RequestMap<Waiter<S::Reply>>,
+    /// `None` before the first request with retries.
+    retries: Option<Box<Retries<Retried<S>>>>,
     pub(crate) front: F,
+    /// The number of requests of the front that have no outcome yet.
+    pub(crate) open_of_front: usize,
+    /// Whether the node becomes a member without a call of its operator, so that requests can wait for that.
+    pub(crate) joins_by_itself: bool,
     /// An order with addresses, which a server passes to its engine. A host refuses these earlier.
     pub(crate) order: Option<Box<(RequestId, AdminRequest)>>,
     pub(crate) reporter: Reporter,
@@ -96,7 +105,10 @@ impl<S: StateMachine, F> GroupState<S, F> {
         outlet: CallOutlet<S>,
     ) -> Self {
         Self {
+            retries: None,
             front,
+            open_of_front: 0,
+            joins_by_itself: false,
             order: None,
             reporter,
             autosave: Autosave::default(),
@@ -125,6 +137,7 @@ impl<S: StateMachine, F> GroupState<S, F> {
     pub(crate) fn is_unused(&self, now: Time) -> bool {
         let Self {
             waiters,
+            retries,
             reads,
             leadership,
             publisher,
@@ -136,6 +149,8 @@ impl<S: StateMachine, F> GroupState<S, F> {
             takes_writes: _,
             ids: _,
             front: _,
+            open_of_front: _,
+            joins_by_itself: _,
             reporter: _,
             autosave: _,
             outlet: _,
@@ -145,7 +160,28 @@ impl<S: StateMachine, F> GroupState<S, F> {
             panics: _,
         } = self;
         let is_followed = !leadership.is_empty() || publisher.is_used(now);
-        waiters.is_empty() && reads.is_empty() && !is_followed
+        let has_retries = retries.as_ref().is_some_and(|retries| !retries.is_unused());
+        waiters.is_empty() && reads.is_empty() && !is_followed && !has_retries
+    }
+
+    /// Returns whether a client waits for the outcome of a request.
+    pub(crate) fn has_requests(&self) -> bool {
+        self.open_of_front > 0
+            || self
+                .retries
+                .as_ref()
+                .is_some_and(|retries| retries.has_calls())
+            || self.waiters.values().any(Waiter::is_client)
+    }
+
+    /// Returns when [`Group::run_retries`] has work.
+    #[inline]
+    pub(crate) fn retries_due(&self) -> Time {
+        let due = self
+            .retries
+            .as_ref()
+            .and_then(|retries| retries.next_deadline());
+        due.unwrap_or(Time(u64::MAX))
     }
 
     /// Loads the memory that the next request or reply needs into the cache. The result has no meaning.
@@ -168,9 +204,13 @@ impl<S: StateMachine, F> GroupState<S, F> {
             // The replies of the drain itself end these requests.
             waiters: _,
             order: _,
+            // Its owner follows `retries_due`.
+            retries: _,
             // These hold no work that a drain makes due.
             ids: _,
             front: _,
+            open_of_front: _,
+            joins_by_itself: _,
             reporter: _,
             autosave: _,
             outlet: _,
@@ -183,11 +223,14 @@ impl<S: StateMachine, F> GroupState<S, F> {
         has_subscribers || has_orders || !reads.is_empty() || has_flags_to_clear
     }
 
-    /// Returns the earliest deadline of its subscribers.
+    /// Returns the earliest deadline of its subscribers and its retries.
     pub(crate) fn next_deadline(&self) -> Option<Time> {
         let deadlines = [
             self.leadership.next_deadline(),
             self.publisher.next_deadline(),
+            self.retries
+                .as_ref()
+                .and_then(|retries| retries.next_deadline()),
         ];
         deadlines.into_iter().flatten().min()
     }
@@ -240,7 +283,12 @@ impl<S: SendMachine, F: Front<S>> Group<'_, S, F> {
             }
             Output::Done { request, outcome } => self.finished(io, request, Ok(outcome)),
             Output::Registered { request, session } => {
-                self.answer(request, Answer::Session(session))
+                if let Some(Waiter::OpenedSession) = self.state.waiters.get(request) {
+                    self.state.waiters.remove(request);
+                    self.session_opened(io, Ok(session));
+                } else {
+                    self.answer(request, Answer::Session(session));
+                }
             }
             Output::Snapshot { request, result } => {
                 let result = result.map(AdminOutcome::Snapshot);

@@ -4,10 +4,12 @@ use std::sync::Arc;
 
 use crossbeam_channel::Sender;
 use raft_core::RequestId;
+use raft_core::remote::internal::CallId;
 use raft_core::remote::{Receipt, Response};
 use raft_core::replica::{MachineFailure, Position, SessionId, Stale};
 use tracing::error;
 
+use super::requests::discard;
 use super::{Group, SendMachine};
 use crate::error::ClientError;
 use crate::runtime::front::Front;
@@ -107,9 +109,19 @@ pub(crate) enum Waiter<R> {
     Admin(Completion<AdminOutcome>),
     /// Waits for the result of a remote client's request.
     Remote(Receipt, Completion<Response<R>>),
+    /// An attempt at a request with retries, which keeps the client.
+    Attempt(CallId),
+    /// The requests with retries wait for a new session.
+    OpenedSession,
+    /// The result does not matter.
+    Nobody,
 }
 
 impl<R> Waiter<R> {
+    pub(super) const fn is_client(&self) -> bool {
+        !matches!(self, Self::Attempt(_) | Self::OpenedSession | Self::Nobody)
+    }
+
     /// Drops the waiter without a result: the request was not accepted, and the caller receives an error instead.
     pub(crate) fn forget(self) {
         match self {
@@ -119,6 +131,7 @@ impl<R> Waiter<R> {
             Self::Session(client) => client.forget(),
             Self::Admin(client) => client.forget(),
             Self::Remote(_, client) => client.forget(),
+            Self::Attempt(_) | Self::OpenedSession | Self::Nobody => {}
         }
     }
 
@@ -128,6 +141,8 @@ impl<R> Waiter<R> {
             (Self::Stale(client), Ok(Answer::Stale(stale))) => client.end(Ok(stale)),
             (Self::Session(client), Ok(Answer::Session(session))) => client.end(Ok(session)),
             (Self::Admin(client), Ok(Answer::Admin(carried))) => client.end(Ok(carried)),
+            (Self::Nobody, _) => {}
+            (Self::Attempt(_) | Self::OpenedSession, _) => unreachable!("the retries get these"),
             (_, Ok(_)) => unreachable!("an answer has the type of its request"),
             (Self::Reply(client), Err(error)) => client.end(Err(error)),
             (Self::Read(client), Err(error)) => client.end(Err(error)),
@@ -142,14 +157,24 @@ impl<R> Waiter<R> {
 impl<S: SendMachine, F: Front<S>> Group<'_, S, F> {
     /// Sends the result of a request that has succeeded.
     pub(super) fn answer(&mut self, request: RequestId, answer: Answer<S::Reply>) {
-        match (self.state.waiters.remove(request), answer) {
+        let waiter = match self.state.waiters.remove(request) {
+            Some(Waiter::Attempt(call)) => match self.attempt_succeeded(call) {
+                None => return discard(answer),
+                client => client,
+            },
+            waiter => waiter,
+        };
+        match (waiter, answer) {
             (Some(Waiter::Read(client)), Answer::Reply(reply)) => {
                 let position = self.replica.position_of(request);
                 let position = position.expect("the last drain has answered the query");
                 client.end(Ok((reply, position)));
             }
             (Some(waiter), answer) => waiter.end(Ok(answer)),
-            (None, answer) => self.state.front.answer(request, Ok(answer)),
+            (None, answer) => {
+                self.state.open_of_front = self.state.open_of_front.saturating_sub(1);
+                self.state.front.answer(request, Ok(answer));
+            }
         }
     }
 
@@ -166,13 +191,17 @@ impl<S: SendMachine, F: Front<S>> Group<'_, S, F> {
         self.state
             .reporter
             .note_failed(request, &error, is_of_front, io.now);
-        let audit = &self.state.reporter.audit;
-        if let Some(waiter) = self.state.waiters.remove(request) {
-            waiter.end(Err(error));
-        } else if let Some(explained) = audit.explain_change(&view, &error) {
-            self.state.front.refuse_change(request, error, &explained);
-        } else {
-            self.state.front.answer(request, Err(error));
+        match self.state.waiters.remove(request) {
+            Some(Waiter::Attempt(call)) => self.attempt_failed(io, request, call, error),
+            Some(Waiter::OpenedSession) => self.session_opened(io, Err(error)),
+            Some(waiter) => waiter.end(Err(error)),
+            None => {
+                self.state.open_of_front = self.state.open_of_front.saturating_sub(1);
+                match self.state.reporter.audit.explain_change(&view, &error) {
+                    Some(explained) => self.state.front.refuse_change(request, error, &explained),
+                    None => self.state.front.answer(request, Err(error)),
+                }
+            }
         }
     }
 

@@ -52,18 +52,8 @@ impl<S: SendMachine, F: Front<S>> Group<'_, S, F> {
                 }
                 self.replica.query_with(io.now, id, consistency, query);
             }
-            Request::QueryStale(query) => match self.admit_stale_query() {
-                Ok(()) => self.state.reads.stale.push((id, query)),
-                Err(rejection) => self.fail(io, id, rejection.into()),
-            },
-            Request::Position => {
-                let consistency = Consistency::Linearizable;
-                let input = Input::Read {
-                    request: id,
-                    consistency,
-                };
-                self.replica.handle(Event { at: now, input });
-            }
+            Request::QueryStale(query) => self.query_stale(io, id, query),
+            Request::Position => self.read_position(io, id),
             Request::ReadBarrier => self.replica.read_barrier(now, id),
             Request::Admin(order) => self.on_admin(io, id, order),
         }
@@ -90,6 +80,25 @@ impl<S: SendMachine, F: Front<S>> Group<'_, S, F> {
         }
     }
 
+    pub(super) fn query_stale(&mut self, io: &Io, id: RequestId, query: S::Query) {
+        match self.admit_stale_query() {
+            Ok(()) => self.state.reads.stale.push((id, query)),
+            Err(rejection) => {
+                self.fail(io, id, rejection.into());
+                discard(query);
+            }
+        }
+    }
+
+    pub(super) fn read_position(&mut self, io: &Io, request: RequestId) {
+        let consistency = Consistency::Linearizable;
+        let input = Input::Read {
+            request,
+            consistency,
+        };
+        self.replica.handle(Event { at: io.now, input });
+    }
+
     fn admit_stale_query(&self) -> Result<(), Rejection> {
         if !self.state.reads.has_room() || self.replica.is_hanging() {
             return Err(Rejection::Busy(Quota::StateMachine));
@@ -109,6 +118,7 @@ impl<S: SendMachine, F: Front<S>> Group<'_, S, F> {
             | Request::QueryStale(..)
             | Request::Position
             | Request::ReadBarrier => self.client_refusal(io, false),
+            Request::Admin(_) if io.refuses_requests => Some(ClientError::Closed),
             Request::Admin(AdminOp::Local(_)) => None,
             Request::Admin(_) => member_state::refusal(&self.replica.status(), io.now),
         }
@@ -116,6 +126,15 @@ impl<S: SendMachine, F: Front<S>> Group<'_, S, F> {
 
     /// The same for a write or a read.
     fn client_refusal(&mut self, io: &Io, is_write: bool) -> Option<ClientError> {
+        if io.refuses_requests {
+            return Some(ClientError::Closed);
+        }
+        self.member_refusal(io, is_write)
+    }
+
+    /// The same for a request that was accepted before.
+    #[inline]
+    pub(super) fn member_refusal(&mut self, io: &Io, is_write: bool) -> Option<ClientError> {
         if self.state.takes_writes || self.replica.leads_as_voter() {
             return None;
         }

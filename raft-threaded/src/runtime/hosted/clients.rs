@@ -24,6 +24,7 @@ use crate::runtime::front::NoFront;
 use crate::runtime::group::calls::{Call, CallOutlet};
 use crate::runtime::group::replies::Waiter;
 use crate::runtime::group::requests::discard;
+use crate::runtime::group::retries::Repeatable;
 use crate::runtime::group::{Group, GroupState, SendMachine};
 use crate::runtime::main_loop::io::Io;
 use crate::runtime::report::Reporter;
@@ -116,6 +117,8 @@ impl<S: SendMachine> Replicas<S> {
             };
             let mut state =
                 GroupState::new(&self.setup.options, NoFront, Reporter::default(), outlet);
+            // A replica exists only because some host has begun to make it a member.
+            state.joins_by_itself = true;
             // The host has kept these two since it dropped the previous state.
             state.ids = core::mem::take(&mut entry.ids);
             state.reporter.snapshot_failure = self.snapshot_failures.remove(&id.group);
@@ -167,7 +170,7 @@ impl<S: SendMachine> Replicas<S> {
             Group { replica, state }.on_call(io, call);
             // `takes_writes` means that a write was accepted, and lets further ones skip their check. It must not outlast the next
             // drain, so `settle` has to clear it.
-            entry.needs_settling |= state.takes_writes;
+            entry.needs_settling |= state.takes_writes || state.retries_due() < active.timer;
         } else {
             self.on_any_call(io, id, call);
         }
@@ -222,6 +225,8 @@ impl<S: SendMachine> Replicas<S> {
             active.used_at = io.now;
             let state = &mut active.state;
             Group { replica, state }.end_request(io, output);
+            // The place of a command in its session may be due to another one.
+            entry.needs_settling |= state.retries_due() < active.timer;
         } else {
             // A replica keeps its state while a client waits, so nobody waits for this output.
             discard(output);
@@ -266,6 +271,13 @@ impl<S: SendMachine> Replicas<S> {
             entry.needs_settling = false;
             return;
         };
+        // Attempts are inputs, so they queue the replica for another drain.
+        if active.state.retries_due() <= io.now
+            && let Some(replica) = self.groups.replica_mut(id)
+        {
+            let state = &mut active.state;
+            Group { replica, state }.run_retries(io);
+        }
         let Some(replica) = self.groups.replica_after_drain(id) else {
             return;
         };
@@ -414,7 +426,8 @@ const fn waits_only_for_reply<S: StateMachine>(call: &Call<S>) -> bool {
                 | Request::ProposeInTerm(..)
                 | Request::Query(..),
             _
-        ) | Call::Remote(..)
+        ) | Call::Retried(Repeatable::Command(_) | Repeatable::Query(..), ..)
+            | Call::Remote(..)
     )
 }
 

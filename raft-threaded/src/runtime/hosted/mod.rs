@@ -36,6 +36,7 @@ pub(crate) mod stores;
 
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
@@ -70,7 +71,7 @@ use crate::runtime::group::calls::Addressed;
 use crate::runtime::group::requests::discard;
 use crate::runtime::group::{CALLS, SendMachine};
 use crate::runtime::hosted::pool::Pool;
-use crate::runtime::main_loop::io::{Io, Job, LocalReplicas};
+use crate::runtime::main_loop::io::{HandOver, Io, Job, LocalReplicas};
 use crate::runtime::report::SnapshotFailure;
 use crate::runtime::report::alerts::urgency;
 use crate::runtime::report::summary::Summary;
@@ -78,6 +79,7 @@ use crate::runtime::request::RequestIds;
 use crate::storage::folder::hosts_file::HostsFile;
 use crate::storage::log::writer::{LogEvent, LogJob};
 use crate::storage::snapshots::Work;
+use crate::threads::channel::Sender;
 use crate::threads::inbox::{Inbox, Outlet, Wakeup, inbox};
 use crate::transport::handshake::host_member;
 
@@ -199,6 +201,8 @@ pub(crate) struct Replicas<S: StateMachine> {
     snapshot_checks: SnapshotChecks,
     /// The calls of clients to single replicas.
     pub(crate) calls: Channel<Addressed<S>>,
+    /// Whether a planned stop has closed `calls`.
+    pub(crate) is_closed: Arc<AtomicBool>,
     /// Requests to the host, and results of the pools.
     pub(crate) steps: Channel<Step<S>>,
     /// Creates, calls and drops state machines.
@@ -270,6 +274,7 @@ impl<S: SendMachine> Replicas<S> {
             timers: BTreeSet::new(),
             snapshot_failures: IdMap::new(),
             calls: Channel::new(wakeup),
+            is_closed: Arc::default(),
             machine_pool: pool("raft-machines"),
             snapshot_pool: pool("raft-snapshots"),
             removal_pool: pool("raft-removals"),
@@ -586,6 +591,24 @@ impl<S: SendMachine> LocalReplicas for Replicas<S> {
         // The events of this turn need their deadline before the thread sleeps.
         self.summary.tick(io.now);
         !self.log_tasks.is_empty() || !self.round.is_empty()
+    }
+
+    fn hand_over(&mut self, io: &mut Io, limit: Span, done: Sender<HandOver>) {
+        self.retire(io, limit, done);
+    }
+
+    fn has_requests(&self) -> bool {
+        let mut active = self
+            .entries
+            .values()
+            .filter_map(|entry| entry.active.as_ref());
+        active.any(|active| active.state.has_requests())
+    }
+
+    fn refuse_queued_calls(&mut self) {
+        self.is_closed.store(true, Ordering::SeqCst);
+        self.round.take_calls().for_each(|(_, call)| call.refuse());
+        self.calls.inbox.close(|(_, call)| call.refuse());
     }
 
     /// Returns when the next turn is due even without any input.

@@ -7,21 +7,22 @@
 
 use raft_core::collections::IdMap;
 use raft_core::groups::{GroupsInput, Procedure, ProcedureError, Report};
-use raft_core::{GroupId, RequestId, StorageId};
+use raft_core::{GroupId, RequestId, Span, StorageId};
+use tracing::info;
 
 use super::Replicas;
 use crate::membership::Force;
 use crate::runtime::group::SendMachine;
-use crate::runtime::main_loop::io::Io;
+use crate::runtime::main_loop::io::{HandOver, Io};
 use crate::threads::channel::Sender;
 
-/// The way to the thread that waits for the result of a procedure.
-type ResultSender = Sender<Result<Report, ProcedureError>>;
+/// The receiver of the result of a procedure.
+type ProcedureCallback = Box<dyn FnOnce(Result<Report, ProcedureError>) + Send>;
 
 /// The receivers of the results of procedures.
 #[derive(Default)]
 pub(super) struct Procedures {
-    awaited: IdMap<RequestId, ResultSender>,
+    awaited: IdMap<RequestId, ProcedureCallback>,
     last_id: u64,
 }
 
@@ -29,8 +30,7 @@ impl Procedures {
     /// Passes the result of a procedure to the thread that waits for it.
     pub(super) fn end(&mut self, request: RequestId, result: Result<Report, ProcedureError>) {
         if let Some(ended) = self.awaited.remove(&request) {
-            // The channel has room for one result, and its thread may have given up.
-            let _ = ended.try_send(result);
+            ended(result);
         }
     }
 }
@@ -41,7 +41,7 @@ impl<S: SendMachine> Replicas<S> {
         &mut self,
         io: &Io,
         procedure: Procedure,
-        ended: ResultSender,
+        ended: ProcedureCallback,
     ) -> RequestId {
         self.procedures.last_id += 1;
         let request = RequestId(self.procedures.last_id);
@@ -51,6 +51,25 @@ impl<S: SendMachine> Replicas<S> {
         self.groups
             .handle(io.now, GroupsInput::Run { request, procedure });
         request
+    }
+
+    /// Transfers the leadership of all groups before a planned stop, for at most `limit`.
+    pub(super) fn retire(&mut self, io: &Io, limit: Span, done: Sender<HandOver>) {
+        let report = move |result: Result<Report, ProcedureError>| {
+            let mut outcome = HandOver::Nothing;
+            match result {
+                Ok(report) if report.total == 0 => {}
+                Ok(report) => {
+                    info!("this host is stopping, and has transferred leadership: {report}");
+                    if report.finished > 0 {
+                        outcome = HandOver::Done;
+                    }
+                }
+                Err(error) => info!(%error, "leadership was not transferred"),
+            }
+            let _ = done.try_send(outcome);
+        };
+        self.begin_procedure(io, Procedure::HandOver(limit), Box::new(report));
     }
 
     /// Cancels a procedure, unless it has ended.

@@ -139,6 +139,11 @@ impl<S: StateMachine> Round<S> {
         self.inputs.push(replica.group, Queued::Call(position));
         self.calls.push(Some(call));
     }
+
+    /// Removes the calls that wait for the next round, which must never come.
+    pub(super) fn take_calls(&mut self) -> impl Iterator<Item = Addressed<S>> {
+        self.calls.drain(..).flatten()
+    }
 }
 
 impl<S: SendMachine> Replicas<S> {

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use mio::Registry;
 use mio::event::Event;
 use raft_core::engine::AskError;
-use raft_core::{Envelope, Input, Member, Refusal, Status, Time};
+use raft_core::{Envelope, Input, Member, Refusal, Span, Status, Time};
 
 use crate::error::StopError;
 use crate::os::clock;
@@ -15,6 +15,7 @@ use crate::runtime::report::{ProcessStatus, View};
 use crate::runtime::resources::Resources;
 use crate::status::log_stats::LogStats;
 use crate::storage::log::writer::{LogEvent, LogJob};
+use crate::threads::channel::Sender;
 use crate::transport::{PeerTransport, Reported, TransportEvent};
 
 /// A state machine with its calls, and later with their results. Only the [`LocalReplicas`] that made it know the type.
@@ -24,6 +25,16 @@ pub(crate) trait AnyJob: Any + Send {
 }
 
 pub(crate) type Job = Box<dyn AnyJob>;
+
+/// The result of a transfer of leadership before a stop.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum HandOver {
+    Done,
+    /// The leader knows of no follower that could lead.
+    NoFollower,
+    /// There was no leadership, or it could not be transferred.
+    Nothing,
+}
 
 /// The resources that the main loop lends to its replicas.
 pub(crate) struct Io {
@@ -38,6 +49,11 @@ pub(crate) struct Io {
     pub(crate) resources: Resources,
     pub(crate) recorder: Recorder,
     pub(crate) stopping: Option<Result<(), StopError>>,
+    /// Once a planned stop was asked for: the time for the transfer of leadership.
+    pub(crate) hand_over_limit: Option<Span>,
+    /// Whether a planned stop has come so far that new requests are refused.
+    pub(crate) refuses_requests: bool,
+    pub(crate) request_timeout: Span,
     /// Whether another thread would drive on during a slow job.
     pub(crate) has_standby: bool,
 }
@@ -47,6 +63,7 @@ impl Io {
         registry: Registry,
         transport: Box<dyn PeerTransport>,
         resources: Resources,
+        request_timeout: Span,
     ) -> Self {
         Self {
             recorder: Recorder::default(),
@@ -58,6 +75,9 @@ impl Io {
             log_stats: LogStats::default(),
             resources,
             stopping: None,
+            hand_over_limit: None,
+            refuses_requests: false,
+            request_timeout,
             has_standby: false,
         }
     }
@@ -71,6 +91,13 @@ impl Io {
     /// Stops after this round. The first result is kept.
     pub(crate) fn stop(&mut self, result: Result<(), StopError>) {
         self.stopping.get_or_insert(result);
+    }
+
+    /// Begins a planned stop, unless one is in progress. The transfer of leadership may take
+    /// `limit`, by default the request timeout.
+    pub(crate) fn plan_stop(&mut self, limit: Option<Span>) {
+        let limit = limit.unwrap_or(self.request_timeout);
+        self.hand_over_limit.get_or_insert(limit);
     }
 
     /// Returns the part of a status that belongs to the process. `needed_bytes` must be free before a full disk accepts writes.
@@ -125,6 +152,12 @@ pub(crate) trait LocalReplicas: Send {
     /// Writes replies at the end of the turn that began at `start`. Returns true if requests are left.
     fn end_turn(&mut self, io: &mut Io, start: Time) -> bool;
     fn next_deadline(&self, now: Time) -> Option<Time>;
+    /// Begins to give all leadership to other nodes, for at most `limit`.
+    fn hand_over(&mut self, io: &mut Io, limit: Span, done: Sender<HandOver>);
+    /// Returns whether a client waits for a request that was accepted.
+    fn has_requests(&self) -> bool;
+    /// Refuses the calls that were sent but not taken, and all later ones, as those of a planned stop.
+    fn refuse_queued_calls(&mut self);
     /// Saves a recording after a panic.
     fn record_panic(&mut self, _io: &Io) {}
 }

@@ -7,6 +7,7 @@
 //! starts to write, so that followers sync in parallel with the leader.
 
 pub(crate) mod io;
+mod planned_stop;
 pub(crate) mod shared;
 mod standby;
 pub(crate) mod threads;
@@ -23,6 +24,7 @@ use raft_core::{Input, Member, Time};
 use tracing::{error, warn};
 
 use self::io::{Io, Job, LocalReplicas};
+use self::planned_stop::PlannedStop;
 use crate::error::{StartError, StopError};
 use crate::net::dns::{Found, Names};
 use crate::os::clock;
@@ -130,6 +132,7 @@ pub(crate) struct MainLoop {
     more_calls: bool,
     /// How often actions were carried out in the present turn.
     rounds: usize,
+    planned_stop: Option<PlannedStop>,
     stopped: StopFlag,
 }
 
@@ -149,6 +152,7 @@ impl MainLoop {
             replicas,
             more_calls: false,
             rounds: 0,
+            planned_stop: None,
             stopped: StopFlag::default(),
         }
     }
@@ -215,7 +219,9 @@ impl MainLoop {
 
     /// Ends a turn in which nothing is left to do, or for which there is no more time.
     fn end_turn(&mut self, quiet: bool) -> Next {
-        let has_work = self.replicas.end_turn(&mut self.io, self.start);
+        // It comes first, because the replicas write their last replies in the turn that stops them.
+        let has_next_step = self.advance_stop();
+        let has_work = self.replicas.end_turn(&mut self.io, self.start) || has_next_step;
         if let Some(result) = self.io.stopping.take() {
             // The log thread ends when `self.log` is dropped. Tell it to close the log first.
             self.log.ask(LogJob::Close);
@@ -225,7 +231,19 @@ impl MainLoop {
             return Next::Now;
         }
         let due = self.replicas.next_deadline(self.io.now).into_iter();
+        let due = due.chain(self.planned_stop.as_ref().map(PlannedStop::next_deadline));
         Next::Later(due.chain(self.io.transport.next_deadline()).min())
+    }
+
+    /// Goes on with a planned stop, if there is one. Returns whether its next step has begun.
+    fn advance_stop(&mut self) -> bool {
+        let Some(limit) = self.io.hand_over_limit else {
+            return false;
+        };
+        let stop = self
+            .planned_stop
+            .get_or_insert_with(|| PlannedStop::new(&self.io));
+        stop.advance(&mut *self.replicas, &mut self.io, limit, self.more_calls)
     }
 
     /// Processes readiness events and reads from the transport. Nothing is passed to the replica yet.

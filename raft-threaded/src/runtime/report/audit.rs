@@ -284,11 +284,10 @@ fn describe(order: &AdminOp) -> Option<String> {
         AdminOp::Local(LocalOp::Solo { .. }) => "make this node a cluster of its own".to_string(),
         AdminOp::Local(LocalOp::Reset(_)) => "delete the data of this node".to_string(),
         AdminOp::Local(LocalOp::Snapshot) => "take a snapshot".to_string(),
-        // `Server::stopper` logs it.
+        // The stop logs it.
         AdminOp::Leader(LeaderOp::Retire) => return None,
         AdminOp::Local(LocalOp::ReadSnapshot(..))
-        | AdminOp::Local(LocalOp::Record | LocalOp::History(_))
-        | AdminOp::Local(LocalOp::Set(_)) => return None,
+        | AdminOp::Local(LocalOp::Record | LocalOp::History(_)) => return None,
     })
 }
 

@@ -6,9 +6,10 @@ mod nodes;
 mod outputs;
 mod peers;
 mod snapshots;
+mod stop;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
 use mio::Registry;
@@ -17,7 +18,7 @@ use raft_core::groups::ReplicaId;
 use raft_core::record::{Kind, Note};
 use raft_core::replica::{MachineFailure, ReplicaInput, StateMachine, Task};
 use raft_core::wal::{DiskError, LaneEvent};
-use raft_core::{Body, Envelope, Event, Input, Member, Options, Refusal, RequestId, Time};
+use raft_core::{Body, Envelope, Event, Input, Member, Options, Refusal, RequestId, Span, Time};
 use tracing::error;
 
 use crate::error::StopError;
@@ -27,11 +28,12 @@ use crate::runtime::front::Front;
 use crate::runtime::group::calls::{Addressed, Call, CallOutlet};
 use crate::runtime::group::machine_calls::MachineJob;
 use crate::runtime::group::{CALLS, Group, GroupState, SendMachine};
-use crate::runtime::main_loop::io::{Io, Job, LocalReplicas};
+use crate::runtime::main_loop::io::{HandOver, Io, Job, LocalReplicas};
 use crate::runtime::report::{Reporter, links};
 use crate::runtime::request::Request;
 use crate::storage::log::writer::LogEvent;
 use crate::storage::snapshots::{SnapshotWorkers, Work};
+use crate::threads::channel::Sender;
 use crate::threads::inbox::{Inbox, Wakeup, inbox};
 use crate::transport::Reported;
 
@@ -63,6 +65,8 @@ pub(crate) struct Single<S: StateMachine, F> {
     /// For threads that ask other nodes.
     outlet: CallOutlet<S>,
     calls: Inbox<Addressed<S>>,
+    /// Whether a planned stop has closed `calls`.
+    pub(crate) is_closed: Arc<AtomicBool>,
     /// The latest id that the front has taken. It may hold a request back, and pass it later.
     last_front_id: RequestId,
     /// Forwarded proposals that wait for the front. Each peer limits how many it has in flight.
@@ -103,6 +107,7 @@ impl<S: SendMachine, F: Front<S>> Single<S, F> {
             own_changes: Vec::new(),
             outlet: outlet.clone(),
             calls,
+            is_closed: Arc::default(),
             last_front_id: RequestId(0),
             held: Vec::new(),
             outputs: Vec::new(),
@@ -259,6 +264,9 @@ impl<S: SendMachine, F: Front<S>> LocalReplicas for Single<S, F> {
     }
 
     fn take_requests(&mut self, io: &mut Io) {
+        if self.state.retries_due() <= io.now {
+            self.group().run_retries(io);
+        }
         let mut requests = core::mem::take(&mut self.requests);
         let replica = self.engine.replica();
         let machine = self.has_machine().then(|| replica.unchecked_machine());
@@ -274,6 +282,7 @@ impl<S: SendMachine, F: Front<S>> LocalReplicas for Single<S, F> {
         if ids.last() > before {
             self.last_front_id = ids.last();
         }
+        self.state.open_of_front += requests.len();
         for (id, request) in requests.drain(..) {
             // Otherwise the front could get the reply of a client in this process.
             assert!(
@@ -358,6 +367,19 @@ impl<S: SendMachine, F: Front<S>> LocalReplicas for Single<S, F> {
             front.filter(|due| !self.engine.replica().is_calling() || *due > now),
         ];
         deadlines.into_iter().flatten().min()
+    }
+
+    fn hand_over(&mut self, io: &mut Io, _limit: Span, done: Sender<HandOver>) {
+        self.retire(io, done);
+    }
+
+    fn has_requests(&self) -> bool {
+        self.state.has_requests()
+    }
+
+    fn refuse_queued_calls(&mut self) {
+        self.is_closed.store(true, Ordering::SeqCst);
+        self.calls.close(|(_, call)| call.refuse());
     }
 
     fn record_panic(&mut self, io: &Io) {

@@ -127,6 +127,7 @@ impl<S: SendMachine, F: Front<S>> Single<S, F> {
         }
         self.state.takes_writes = false;
         self.engine.set_peers(io.now, list)?;
+        self.state.joins_by_itself = true;
         self.report_formation(io.now);
         Ok(())
     }

@@ -90,8 +90,8 @@ impl Hosts {
 
 /// Adds to a sum with a command of 2 kB.
 fn add_bulky(host: &Bulkies, group: u64, amount: u64) -> Result<u64, String> {
-    let mut session = host.client(GroupId(group)).unwrap().session(PATIENCE);
-    let result = session.propose(&Described((amount, "x".repeat(2_000))));
+    let client = host.client(GroupId(group)).unwrap().with_timeout(PATIENCE);
+    let result = client.propose(Described((amount, "x".repeat(2_000))));
     result.map_err(|error| format!("{error}; {:?}", Vec::from_iter(host.groups())))
 }
 
@@ -181,22 +181,21 @@ fn state_machines_that_hang_leave_log_and_threads_to_the_other_groups() {
         (running[0].groups().filter(hangs).count() as u64 == HEALTHY).then_some(())
     });
     for group in 0..HEALTHY {
-        let mut session = running[1].client(GroupId(group)).unwrap().session(PATIENCE);
+        let client = running[1]
+            .client(GroupId(group))
+            .unwrap()
+            .with_timeout(PATIENCE);
         for _ in 0..4 {
-            session
-                .propose(&Described((1, "x".repeat(10_000))))
-                .unwrap();
+            client.propose(Described((1, "x".repeat(10_000)))).unwrap();
         }
     }
     // These commands fit only after snapshots.
-    let mut session = running[0]
+    let patient = running[0]
         .client(GroupId(HEALTHY))
         .unwrap()
-        .session(PATIENCE);
+        .with_timeout(PATIENCE);
     for _ in 0..20 {
-        session
-            .propose(&Described((1, "x".repeat(50_000))))
-            .unwrap();
+        patient.propose(Described((1, "x".repeat(50_000)))).unwrap();
     }
     running[0]
         .client(GroupId(HEALTHY))

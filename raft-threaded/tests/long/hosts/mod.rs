@@ -25,7 +25,7 @@ use raft_threaded::{
 };
 use tempfile::TempDir;
 
-use crate::support::{eventually, free_port};
+use crate::support::{eventually, free_port, kill_host};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 const ALL: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
@@ -145,7 +145,7 @@ impl Hosts {
     }
 
     fn stop(&mut self, id: u64) {
-        self.running.remove(&id).unwrap().shutdown().unwrap();
+        kill_host(self.running.remove(&id).unwrap());
     }
 
     fn host(&self, id: u64) -> &Sums {
@@ -157,8 +157,8 @@ impl Hosts {
     }
 
     fn add(&self, id: u64, group: u64, amount: u64) -> u64 {
-        let mut session = self.client(id, group).session(PATIENCE);
-        session.propose(&Described(amount)).unwrap()
+        let client = self.client(id, group).with_timeout(PATIENCE);
+        client.propose(Described(amount)).unwrap()
     }
 
     fn sum(&self, id: u64, group: u64) -> u64 {

@@ -60,8 +60,8 @@ impl Hosts {
 }
 
 fn write(host: &NotesHost, group: u64, bytes: usize) {
-    let mut session = host.client(GroupId(group)).unwrap().session(PATIENCE);
-    session.propose(&Described("x".repeat(bytes))).unwrap();
+    let client = host.client(GroupId(group)).unwrap().with_timeout(PATIENCE);
+    client.propose(Described("x".repeat(bytes))).unwrap();
 }
 
 fn snapshot(host: &NotesHost, group: u64) {

@@ -13,7 +13,8 @@ use crate::support::eventually;
 /// Lets a snapshot of group 0 on host 1 fail, and returns its trouble.
 fn fail_snapshot(hosts: &Hosts) -> HealthIssue {
     // No session: its end is a later entry, and a new replica is loading until that is applied.
-    eventually("a write", || hosts.client(1, 0).propose(Described(1)).ok());
+    let client = hosts.client(1, 0).without_retries();
+    eventually("a write", || client.propose(Described(1)).ok());
     hosts.probes[&1].has_no_image.store(true, Ordering::SeqCst);
     hosts.client(1, 0).snapshot().unwrap_err();
     let trouble = hosts.group(1, 0).trouble.unwrap();
@@ -36,7 +37,13 @@ fn expect_while_idle(hosts: &Hosts, troubles: &[HealthIssue]) {
 /// Regression: the replica had no trouble and no metric while its log grew, and forgot the cause after an idle second.
 #[test]
 fn a_replica_shows_why_its_snapshots_fail_until_one_succeeds() {
-    let hosts = Hosts::new(1).with_groups(1);
+    let mut hosts = Hosts::new(1);
+    let port = crate::support::free_port();
+    #[cfg(feature = "metrics")]
+    {
+        hosts.options.get_mut(&1).unwrap().metrics = Some(([127, 0, 0, 1], port).into());
+    }
+    let hosts = hosts.with_groups(1);
     let trouble = fail_snapshot(&hosts);
     expect_while_idle(&hosts, &[trouble]);
     let cause = hosts.client(1, 0).status().unwrap().snapshot_failure;
@@ -45,8 +52,6 @@ fn a_replica_shows_why_its_snapshots_fail_until_one_succeeds() {
     assert_eq!((status.failing_snapshots, status.unavailable), (1, 0));
     #[cfg(feature = "metrics")]
     {
-        let address = hosts.host(1).serve_metrics(([127, 0, 0, 1], 0).into());
-        let port = address.unwrap().port();
         let (_, metrics) = crate::support::get(port, "/metrics").unwrap();
         assert!(metrics.contains("\nraft_failing_snapshot_replicas 1\n"));
         let (_, ready) = crate::support::get(port, "/ready").unwrap();

@@ -72,11 +72,10 @@ fn a_verdict_outlasts_a_restart_of_all_hosts_until_the_state_is_right() {
     };
     let running = [start(1, 0), start(2, 0), start(3, 76)];
     running[0].create(GROUP, &ALL).unwrap();
-    let mut session = running[0].client(GROUP).unwrap().session(PATIENCE);
+    let patient = running[0].client(GROUP).unwrap().with_timeout(PATIENCE);
     // The reply may be lost in a change of leader, because this machine keeps none.
-    let _ = session.propose(&Serde(1));
+    let _ = patient.propose(Serde(1));
     eventually("the verdict", || has_verdict().then_some(()));
-    drop(session);
     for host in running {
         host.shutdown().unwrap();
     }

@@ -148,8 +148,8 @@ fn a_long_shortage_halts_no_replica_of_a_host() {
         let host = &hosts.hosts[0];
         let client = host.client(GroupId(0)).unwrap();
         client
-            .session(Duration::from_secs(60))
-            .propose(&Described(1))
+            .with_timeout(Duration::from_secs(60))
+            .propose(Described(1))
             .unwrap();
 
         let mut is_named = false;

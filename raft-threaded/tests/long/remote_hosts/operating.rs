@@ -16,7 +16,7 @@ use raft_threaded::{
 
 use super::fixture::{Hosts, List, PATIENCE, ids, push, start_host};
 use crate::support::sizes::sized;
-use crate::support::{eventually, free_port};
+use crate::support::{eventually, free_port, kill_host};
 
 fn numbers(remote: &RemoteHosts, group: u64) -> Vec<u64> {
     remote
@@ -96,7 +96,7 @@ fn a_restore_that_loses_its_hosts_has_an_unknown_outcome() {
 fn an_interrupted_replacement_is_noticed() {
     let mut hosts = Hosts::with_short_timeout(4);
     hosts.fill(3);
-    hosts.hosts.remove(2).shutdown().unwrap();
+    kill_host(hosts.hosts.remove(2));
     let admin = hosts.hosts[0].admin();
     // A program has crashed between these steps of a replacement by hand.
     eventually("two voters", || {
@@ -357,9 +357,12 @@ fn a_client_learns_the_new_port_of_a_host_that_it_was_given() {
     remote.status(NodeId(2)).unwrap();
 
     hosts.create(1, &[2]);
-    let mut session = hosts.hosts[1].client(GroupId(1)).unwrap().session(PATIENCE);
+    let client = hosts.hosts[1]
+        .client(GroupId(1))
+        .unwrap()
+        .with_timeout(PATIENCE);
     for _ in 0..250 {
-        session.propose(&Described(u64::MAX)).unwrap();
+        client.propose(Described(u64::MAX)).unwrap();
     }
     let folder = hosts.folder.path().join("backup");
     remote.backup_all(&folder, |_| {}).unwrap();

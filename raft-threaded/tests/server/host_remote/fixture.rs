@@ -5,7 +5,7 @@
 #![allow(dead_code, reason = "each test program uses a part")]
 
 use crate::support::sizes::sized;
-use crate::support::{Authority, LONG_ELECTION_TIMEOUT, Numbers, free_port};
+use crate::support::{Authority, LONG_ELECTION_TIMEOUT, Numbers, free_port, kill_host};
 use raft_core::replica::{Applied, Described, Filter, Outbox, Simple, SimpleMachine};
 use raft_core::{ClusterId, GroupId, NodeId, Span};
 use raft_threaded::RemoteHosts;
@@ -179,7 +179,7 @@ impl Hosts {
     }
 
     pub(crate) fn stop_last(&mut self) {
-        self.hosts.pop().unwrap().shutdown().unwrap();
+        kill_host(self.hosts.pop().unwrap());
     }
 
     pub(crate) fn start_last(&mut self) {

@@ -144,10 +144,13 @@ fn a_repeated_backup_has_the_writes_and_groups_since_the_first_call() {
 fn only_a_stale_backup_saves_a_group_that_has_lost_its_majority() {
     let mut hosts = Hosts::with_short_timeout(2);
     hosts.create(1, &[1, 2]);
-    let mut session = hosts.hosts[0].client(GroupId(1)).unwrap().session(PATIENCE);
-    session.propose(&Described(5)).unwrap();
+    let client = hosts.hosts[0]
+        .client(GroupId(1))
+        .unwrap()
+        .with_timeout(PATIENCE);
+    client.propose(Described(5)).unwrap();
     // A query waits until this replica has applied the command.
-    session.query(&Described(())).unwrap();
+    client.query(Described(())).unwrap();
     hosts.stop_last();
     eventually("no leader", || {
         hosts.hosts[0]

@@ -134,8 +134,8 @@ fn no_handle_reaches_a_group_that_was_restored_again() {
     let old = restore();
     let start = old.position().unwrap();
     assert_eq!(push(&old, 1), [0, 1]);
-    let mut local = host.client(group).unwrap().session(PATIENCE);
-    local.propose(&Described(2)).unwrap();
+    let local = host.client(group).unwrap().with_timeout(PATIENCE);
+    local.propose(Described(2)).unwrap();
 
     let new = restore();
     assert_eq!(push(&new, 10), [0, 10]);
@@ -143,7 +143,7 @@ fn no_handle_reaches_a_group_that_was_restored_again() {
     // A command on the closed connection would have an unknown outcome.
     eventually("the new group", || old.query(&Described(())).ok());
     assert_eq!(push(&old, 3), [0, 10, 20, 3]);
-    assert_eq!(local.propose(&Described(4)), Err(ClientError::Stopped));
+    assert_eq!(local.propose(Described(4)), Err(ClientError::Stopped));
     let mut numbers: Numbers = old.watch(start, Filter::ALL);
     let gap = numbers.wait();
     assert!(matches!(gap, Err(WatchError::Gap(_))), "{gap:?}");

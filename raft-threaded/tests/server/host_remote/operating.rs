@@ -1,7 +1,7 @@
 //! The procedures of an administrator in another process. `long` has the longer ones.
 
 use super::fixture::{Hosts, ids, push};
-use crate::support::eventually;
+use crate::support::{eventually, kill_host};
 use raft_core::groups::ProcedureError;
 use raft_core::{ClusterId, GroupId, NodeId};
 use raft_threaded::{AdminError, RemoteError, RemoteHosts, init_host};
@@ -69,6 +69,6 @@ fn a_host_is_replaced_under_its_own_id() {
         3
     );
     admin.check_stop(NodeId(1)).unwrap();
-    hosts.hosts.remove(0).shutdown().unwrap();
+    kill_host(hosts.hosts.remove(0));
     assert_eq!(push(&remote.group(GroupId(2)), 9), [2, 9]);
 }

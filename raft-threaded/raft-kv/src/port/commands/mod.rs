@@ -4,7 +4,7 @@ pub(crate) mod client;
 pub(crate) mod consistency;
 pub(crate) mod info;
 mod introspection;
-mod troubles;
+mod status;
 pub(crate) mod wait;
 
 use bytes::Bytes;
@@ -77,7 +77,7 @@ pub(crate) fn answer(local: &Local, connection: &mut Connection, node: &NodeView
         Local::Role => info::role_reply(&(node.status)()),
         Local::RaftCluster => Reply::text(node.cluster.to_string()),
         Local::RaftMembers => admin::members(&(node.status)()),
-        Local::RaftStatus => match troubles::status_json(&(node.status)(), node.refuses_sessions) {
+        Local::RaftStatus => match status::json(&(node.status)(), node.refuses_sessions) {
             Ok(json) => Reply::text(json),
             Err(error) => Reply::Error(format!("ERR {error}")),
         },

@@ -17,11 +17,12 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use raft_core::replica::{Applied, Described, Filter, Outbox, Simple, SimpleMachine};
+use raft_core::replica::{Applied, Described, Filter, Outbox, Simple, SimpleMachine, StateMachine};
 use raft_core::{ClusterId, GroupId, NodeId, Options};
 use raft_threaded::{
-    Client, ClientPort, Force, Host, HostOptions, InitialMember, Password, RemoteAdmin,
-    RemoteClient, RemoteHosts, RemoteOptions, Server, ServerOptions, WatchError, init, init_host,
+    Client, ClientError, ClientPort, Force, Host, HostOptions, InitialMember, Password,
+    RemoteAdmin, RemoteClient, RemoteHosts, RemoteOptions, Server, ServerOptions, WatchError, init,
+    init_host,
 };
 use serde::{Deserialize, Serialize};
 
@@ -202,11 +203,37 @@ fn client_port(machine: &Machine) -> ClientPort {
     port
 }
 
+type LocalClient = Client<Simple<Counters>>;
+type Command = <Simple<Counters> as StateMachine>::Command;
+type Query = <Simple<Counters> as StateMachine>::Query;
+
+// The only calls that differ: the last release repeats requests only in a session.
+cfg_select! {
+    test => {
+        fn propose(client: &LocalClient, command: Command) -> Result<u64, ClientError> {
+            client.with_timeout(PATIENCE).propose(command)
+        }
+
+        fn query(client: &LocalClient, query: Query) -> Result<u64, ClientError> {
+            client.with_timeout(PATIENCE).query(query)
+        }
+    }
+    _ => {
+        fn propose(client: &LocalClient, command: Command) -> Result<u64, ClientError> {
+            client.session(PATIENCE).propose(&command)
+        }
+
+        fn query(client: &LocalClient, query: Query) -> Result<u64, ClientError> {
+            client.session(PATIENCE).query(&query)
+        }
+    }
+}
+
 /// Follows the orders that servers and hosts have in common.
-fn follow_in_group(client: &Client<Simple<Counters>>, order: &Order) -> Outcome {
+fn follow_in_group(client: &LocalClient, order: &Order) -> Outcome {
     match order {
-        Order::Add(_) => Ok(client.session(PATIENCE).propose(&raise(LOCAL_COUNTER))?),
-        Order::Read(_, counter) => Ok(client.session(PATIENCE).query(&Described(*counter))?),
+        Order::Add(_) => Ok(propose(client, raise(LOCAL_COUNTER))?),
+        Order::Read(_, counter) => Ok(query(client, Described(*counter))?),
         Order::Lead(_) => Ok(client.campaign()?.0),
         _ => panic!("{order:?} is for another role"),
     }

@@ -8,11 +8,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::Duration;
 
-use raft_core::{ClusterId, HaltReason, NodeId, PeerList};
+use raft_core::{ClusterId, HaltReason, NodeId};
 use raft_kv::{KvOptions, KvServer};
 use raft_threaded::{
-    ClientError, Password, ServerOptions, ServerStatus, StartError, StopError, identity_of,
-    init_if_empty, init_joiner, serve_metrics_with_reads,
+    Password, ServerOptions, StartError, StopError, identity_of, init_if_empty, init_joiner,
 };
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
@@ -111,6 +110,16 @@ pub(crate) fn run(arguments: Box<Arguments>) -> Result<(), Failure> {
     server.secret = secret;
     server.tls = tls;
     server.trusts_network = settings.trusted_network;
+    server.peers = peers;
+    server.metrics = settings.metrics_addr;
+    server.records_commands = settings.record_commands;
+    // A configured distance stays fixed.
+    if settings.snapshot_log_mib.is_some() {
+        server.snapshot_distance_factor = 0;
+    }
+    if let Some(millis) = settings.compare_ms {
+        server.compare_interval = Duration::from_millis(millis);
+    }
     if let Some(bytes) = arguments.segment_bytes {
         server.log.segment_bytes = bytes;
     }
@@ -121,43 +130,20 @@ pub(crate) fn run(arguments: Box<Arguments>) -> Result<(), Failure> {
         access,
     };
     options.check_ports()?;
-    settings.check_listed_peers(peers.as_ref())?;
+    settings.check_listed_peers(options.server.peers.as_ref())?;
     prepare(&data, settings.id, if_empty, &listened)?;
     let stopper = Stopper::default();
     stop_on_signals(&stopper)?;
     if arguments.stop_with_stdin {
         stop_with_stdin(&stopper)?;
     }
-    let watched = Watched::default();
-    if let Some(address) = settings.metrics_addr {
-        let asked = watched.clone();
-        let read = watched.clone();
-        let address = serve_metrics_with_reads(address, move || asked.ask(), move || read.read())?;
-        tracing::info!(%address, "answering GET /metrics, /health and /ready");
-    }
-    serve(&options, &settings, peers.as_ref(), &stopper, &watched)
+    serve(&options, &settings, &stopper)
 }
 
 /// Serves until it is told to stop. After a reset, the node starts again and waits to be attached.
-fn serve(
-    options: &KvOptions,
-    settings: &Settings,
-    peer_list: Option<&PeerList>,
-    stopper: &Stopper,
-    watched: &Watched,
-) -> Result<(), Failure> {
+fn serve(options: &KvOptions, settings: &Settings, stopper: &Stopper) -> Result<(), Failure> {
     loop {
         let started = KvServer::start_with(options.clone(), &settings.limits())?;
-        if let Some(list) = peer_list {
-            started.set_peers(list.clone())?;
-        }
-        started.scale_snapshot_distance(settings.snapshot_distance_factor())?;
-        if settings.record_commands {
-            started.record_commands()?;
-        }
-        if let Some(millis) = settings.compare_ms {
-            started.compare_states(Duration::from_millis(millis))?;
-        }
         let data = options.server.data.display();
         let clients = options.clients;
         let peers = options.server.listen;
@@ -165,7 +151,7 @@ fn serve(
         tracing::info!(%clients, %peers, %data, %version, "serving");
         let identity = started.identity();
         // A node with a list of peers logs what it waits for.
-        if identity.cluster == ClusterId::NONE && peer_list.is_none() {
+        if identity.cluster == ClusterId::NONE && options.server.peers.is_none() {
             let node = identity.member.node;
             let place = place_of(peers);
             tracing::info!(
@@ -174,7 +160,6 @@ fn serve(
             );
         }
         stopper.set(started.stopper());
-        watched.set(&started);
         match started.wait() {
             Err(StopError::Halted(HaltReason::Emptied)) if !stopper.is_stopping() => {
                 tracing::info!("the node was reset: restarting, then waiting to be attached");
@@ -301,32 +286,6 @@ struct Stopper {
 
 type Stop = Box<dyn Fn() + Send>;
 
-/// Asks the server that is running.
-#[derive(Clone, Default)]
-struct Watched {
-    watcher: Arc<Mutex<Option<Watcher>>>,
-    /// Locked separately, because a read can take long.
-    reader: Arc<Mutex<Option<Reader>>>,
-}
-
-type Watcher = Box<dyn Fn() -> Option<ServerStatus> + Send>;
-type Reader = Box<dyn Fn() -> Result<(), ClientError> + Send>;
-
-impl Watched {
-    fn set(&self, server: &KvServer) {
-        *locked(&self.watcher) = Some(server.watcher());
-        *locked(&self.reader) = Some(server.reader());
-    }
-
-    fn ask(&self) -> Option<ServerStatus> {
-        locked(&self.watcher).as_ref().and_then(|watcher| watcher())
-    }
-
-    fn read(&self) -> Result<(), ClientError> {
-        locked(&self.reader).as_ref().ok_or(ClientError::Stopped)?()
-    }
-}
-
 pub(super) fn locked<T>(value: &Mutex<T>) -> MutexGuard<'_, T> {
     value.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -363,17 +322,17 @@ fn stop_on_signals(stopper: &Stopper) -> Result<(), Failure> {
     let stopper = stopper.clone();
     let thread = thread::Builder::new().name("raft-signals".to_string());
     thread.spawn(move || {
-for signal in signals.forever() {
-if signal != SIGHUP {
-tracing::info!("stopping");
-return stopper.stop();
-}
-tracing::info!(
+        for signal in signals.forever() {
+            if signal != SIGHUP {
+                tracing::info!("stopping");
+                return stopper.stop();
+            }
+            tracing::info!(
                 "SIGHUP has no effect: changed files with passwords and certificates are used automatically; \
                  other settings need a restart"
-);
-}
-})?;
+            );
+        }
+    })?;
     Ok(())
 }
 

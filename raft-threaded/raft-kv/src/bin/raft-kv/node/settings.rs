@@ -20,8 +20,6 @@ use crate::failure::{Failure, not_understood};
 const ELECTION_TIMEOUT_MIN: u64 = 2;
 const PRIORITY_MAX: u32 = 255;
 const MIB: u64 = 1 << 20;
-/// The default multiple of the latest snapshot to which the log may grow.
-const SNAPSHOT_DISTANCE_FACTOR: u32 = 2;
 /// The maximum of `--snapshot-log-mib`: 1 TiB.
 const SNAPSHOT_LOG_MIB_MAX: u64 = 1 << 20;
 
@@ -118,7 +116,7 @@ pub(super) struct Settings {
     /// disk has room, and at least 64].
     #[arg(long, value_name = "MIB", value_parser = mebibytes)]
     #[serde(alias = "snapshot-log-mib", deserialize_with = "written::mebibytes")]
-    snapshot_log_mib: Option<u64>,
+    pub(super) snapshot_log_mib: Option<u64>,
     /// How long a node that is being attached or promoted may be silent, in milliseconds. It may
     /// take 100 times as long to load its data. The leader's value applies [default: 10000].
     #[arg(long, value_name = "MS", value_parser = args::millis)]
@@ -417,15 +415,6 @@ impl Settings {
             Scripts::Process(std::env::current_exe().unwrap_or_default())
         };
         limits
-    }
-
-    /// Returns the multiple of the latest snapshot to which the log may grow. A configured distance
-    /// stays fixed.
-    pub(super) const fn snapshot_distance_factor(&self) -> u32 {
-        match self.snapshot_log_mib {
-            Some(_) => 0,
-            None => SNAPSHOT_DISTANCE_FACTOR,
-        }
     }
 
     /// Returns the options of the Raft node, or an error that names the setting out of range.

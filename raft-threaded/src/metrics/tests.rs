@@ -1,19 +1,39 @@
-//! `serve_metrics`: metrics and health checks over HTTP.
+//! The port for metrics and health checks, with statuses that no server has on demand.
 
-#![cfg(feature = "metrics")]
+#![allow(
+    dead_code,
+    unreachable_pub,
+    reason = "the helpers are those of other tests, too"
+)]
+
+#[path = "../../tests/support/crowd.rs"]
+mod crowd;
+#[path = "../../tests/support/http.rs"]
+mod http;
+#[path = "../../tests/support/waiting.rs"]
+mod waiting;
 
 use std::io::{Read, Write};
-use std::net::{Shutdown, SocketAddr, TcpStream};
+use std::net::{Shutdown, TcpStream};
 use std::sync::LazyLock;
 
 use raft_core::replica::{HealthIssue, MachineFailure};
 use raft_core::{Index, NodeId};
-use raft_threaded::{
-    ClientError, Network, NetworkOptions, ReceivingStatus, ServerStatus, serve_metrics,
-    serve_metrics_with_reads,
-};
 
-use crate::support::{Counter, crowd, eventually, get};
+use self::crowd::crowd;
+use self::http::get;
+use self::waiting::eventually;
+use super::*;
+use crate::client::counter::Counter;
+use crate::{ClientError, Network, NetworkOptions, ReceivingStatus, ServerStatus};
+
+/// Opens a port that stays open, and returns its number.
+fn open(ask: impl Fn() -> Option<ServerStatus> + Send + 'static, reads: Option<Reads>) -> u16 {
+    static PORTS: LazyLock<Ports> = LazyLock::new(Ports::default);
+    let address = ([127, 0, 0, 1], 0).into();
+    let listening = serve(&PORTS, address, move || ask().map(Metrics), reads);
+    listening.unwrap().port()
+}
 
 /// Returns the status of a node without any trouble.
 fn healthy() -> ServerStatus {
@@ -38,8 +58,7 @@ fn with(status: &ServerStatus, troubles: &[HealthIssue]) -> ServerStatus {
 fn a_server_that_has_stopped_is_not_healthy() {
     let status = std::sync::Mutex::new(Some(healthy()));
     let once = move || status.lock().unwrap().take();
-    let listening = serve_metrics(([127, 0, 0, 1], 0).into(), once).unwrap();
-    let (line, text) = get(listening.port(), "/health").unwrap();
+    let (line, text) = get(open(once, None), "/health").unwrap();
     assert!(line.contains("503"), "{line}");
     assert_eq!(text, "the server has stopped\n");
 }
@@ -50,8 +69,8 @@ fn a_node_that_cannot_serve_its_clients_is_not_ready() {
     let well = healthy();
     let ready = |status: &ServerStatus| {
         let status = status.clone();
-        let listening = serve_metrics(([127, 0, 0, 1], 0).into(), move || Some(status.clone()));
-        get(listening.unwrap().port(), "/ready").unwrap()
+        let port = open(move || Some(status.clone()), None);
+        get(port, "/ready").unwrap()
     };
     assert_eq!(ready(&well), ("HTTP/1.1 200 OK".into(), "ok\n".into()));
     // No other node is better for reads.
@@ -114,8 +133,8 @@ fn writes_fail_through_a_node_whose_own_disk_is_unusable() {
         (Some(HealthIssue::DiskStalled), 1),
     ] {
         let status = with(&well, disk.as_slice());
-        let listening = serve_metrics(([127, 0, 0, 1], 0).into(), move || Some(status.clone()));
-        let (_, metrics) = get(listening.unwrap().port(), "/metrics").unwrap();
+        let port = open(move || Some(status.clone()), None);
+        let (_, metrics) = get(port, "/metrics").unwrap();
         let line = format!("\nraft_writes_fail {expected}\n");
         assert!(metrics.contains(&line), "{disk:?}: {metrics}");
     }
@@ -128,9 +147,8 @@ fn a_read_only_node_is_ready_while_all_writes_fail() {
     let ready = |status: &ServerStatus, read: Result<(), ClientError>| {
         let status = status.clone();
         let ask = move || Some(status.clone());
-        let address = ([127, 0, 0, 1], 0).into();
-        let listening = serve_metrics_with_reads(address, ask, move || read.clone());
-        get(listening.unwrap().port(), "/ready").unwrap().1
+        let port = open(ask, Some(Reads::start(move || read.clone()).unwrap()));
+        get(port, "/ready").unwrap().1
     };
     assert_eq!(ready(&full, Ok(())), "the disk is full\n");
     let mut behind = with(&full, &[]);
@@ -163,8 +181,7 @@ fn probes_and_metrics_show_no_error_of_the_state_machine() {
         let ask = move || Some(status.clone());
         let error = error.clone();
         let read = move || Err(error.clone());
-        let listening = serve_metrics_with_reads(([127, 0, 0, 1], 0).into(), ask, read);
-        let port = listening.unwrap().port();
+        let port = open(ask, Some(Reads::start(read).unwrap()));
         eventually(reason, || {
             let texts = ["/ready", "/health", "/metrics"].map(|path| get(port, path).unwrap().1);
             assert!(!texts.concat().contains(DATA), "{texts:?}");
@@ -185,9 +202,10 @@ fn health_does_not_wait_for_the_read_of_a_readiness_probe() {
     });
     let (_hold, held) = std::sync::mpsc::channel::<()>();
     let read = move || held.recv().map_err(|_| ClientError::Stopped);
-    let address = ([127, 0, 0, 1], 0).into();
-    let listening = serve_metrics_with_reads(address, move || Some(status.clone()), read);
-    let port = listening.unwrap().port();
+    let port = open(
+        move || Some(status.clone()),
+        Some(Reads::start(read).unwrap()),
+    );
     let _crowd = crowd(port, 150, b"GET /ready HTTP/1.1\r\n\r\n");
     eventually("/health", || {
         get(port, "/health").filter(|(_, text)| text == "ok\n")
@@ -199,9 +217,8 @@ fn health_does_not_wait_for_the_read_of_a_readiness_probe() {
 
 /// Returns the complete response of a server that has not started to these bytes. The client sends nothing more.
 fn response_to(request: &[u8]) -> String {
-    static ADDRESS: LazyLock<SocketAddr> =
-        LazyLock::new(|| serve_metrics(([127, 0, 0, 1], 0).into(), || None).unwrap());
-    let mut client = TcpStream::connect(*ADDRESS).unwrap();
+    static PORT: LazyLock<u16> = LazyLock::new(|| open(|| None, None));
+    let mut client = TcpStream::connect(("127.0.0.1", *PORT)).unwrap();
     client.write_all(request).unwrap();
     client.shutdown(Shutdown::Write).unwrap();
     let mut response = String::new();

@@ -1,9 +1,11 @@
-//! The status in JSON, with the list of troubles that `raft-kv check` reads.
+//! The status in JSON, with the list of troubles that the commands `check` read.
 //!
 //! Invariant: each trouble carries its text and its severity, so a program also handles the kinds of later servers.
 
-use raft_threaded::{HealthIssue, ServerStatus};
 use serde::Serialize;
+
+use super::ServerStatus;
+use super::health::HealthIssue;
 
 /// [`ServerStatus`] cannot get another field, because programs may construct it.
 #[derive(Serialize)]
@@ -14,7 +16,6 @@ struct StatusWithTroubles<'a> {
     commands_version: u32,
     agreed_version: u32,
     holds_versions: bool,
-    refuses_sessions: bool,
     disk_limit: Option<&'a str>,
 }
 
@@ -25,25 +26,27 @@ struct Listed {
     fails_check: bool,
 }
 
-pub(super) fn status_json(
-    status: &ServerStatus,
-    refuses_sessions: bool,
-) -> serde_json::Result<String> {
-    let troubles = status.troubles();
-    let troubles = troubles.iter().map(|trouble| listed(trouble, status));
-    let troubles = troubles.collect();
-    serde_json::to_string(&StatusWithTroubles {
-        status,
-        troubles,
-        commands_version: status.node.commands_version,
-        agreed_version: status.node.agreed_version,
-        holds_versions: status.node.holds_versions,
-        refuses_sessions,
-        disk_limit: status.node.disk_limit.as_deref(),
-    })
+impl ServerStatus {
+    /// Returns the status as operators get it in JSON: with its [troubles](ServerStatus::troubles),
+    /// and the versions of its commands.
+    #[must_use]
+    pub fn with_troubles(&self) -> impl Serialize {
+        let troubles = self.troubles();
+        StatusWithTroubles {
+            status: self,
+            troubles: troubles
+                .iter()
+                .map(|trouble| listed(trouble, self))
+                .collect(),
+            commands_version: self.node.commands_version,
+            agreed_version: self.node.agreed_version,
+            holds_versions: self.node.holds_versions,
+            disk_limit: self.node.disk_limit.as_deref(),
+        }
+    }
 }
 
-/// Returns the kind of a trouble, and whether it fails `raft-kv check`.
+/// Returns the kind of a trouble, and whether it fails a check.
 const fn classify(trouble: &HealthIssue) -> (&'static str, bool) {
     match trouble {
         HealthIssue::Halted(_) => ("halted", true),
