@@ -10,7 +10,7 @@ use std::net::{TcpListener, TcpStream};
 use std::path::Path;
 use std::thread;
 
-use raft_core::replica::{Applied, Described, Simple, SimpleMachine};
+use raft_core::replica::{Applied, Simple, SimpleMachine};
 use raft_core::{ClusterId, GroupId, NodeId};
 use raft_threaded::{Host, HostOptions, init_host};
 
@@ -116,10 +116,11 @@ fn execute(host: &Counters, words: &[&str]) -> Fallible<Vec<u8>> {
         ["CAMPAIGN", groups @ ..] => campaign(host, groups)?,
         ["SET", group, text] => {
             let client = host.client(GroupId(group.parse()?))?;
-            client.propose(Described(text.to_string()))?;
+            client.without_retries().propose(text.to_string())?;
         }
         ["GET", group] => {
-            host.client(GroupId(group.parse()?))?.query(Described(()))?;
+            let client = host.client(GroupId(group.parse()?))?;
+            client.without_retries().query(())?;
         }
         _ => return Err("unknown command".into()),
     }
