@@ -5,6 +5,7 @@
 
 use alloc::boxed::Box;
 use alloc::sync::Arc;
+use core::fmt;
 
 use serde::{Deserialize, Serialize};
 
@@ -337,8 +338,8 @@ pub enum IdentityRefusal {
 
 struct Hint(Option<NodeId>);
 
-impl core::fmt::Display for Hint {
-    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
+impl fmt::Display for Hint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0 {
             Some(leader) => write!(f, ", node {leader} is"),
             None => f.write_str(", and none is known"),
@@ -348,8 +349,8 @@ impl core::fmt::Display for Hint {
 
 struct Since(Index);
 
-impl core::fmt::Display for Since {
-    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
+impl fmt::Display for Since {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0 {
             Index(0) => Ok(()),
             equal => write!(f, "; the last equal ones were found after entry {equal}"),
@@ -473,6 +474,12 @@ impl RoleKind {
             Self::Candidate => "candidate",
             Self::Leader => "leader",
         }
+    }
+}
+
+impl fmt::Display for RoleKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(self.as_str())
     }
 }
 

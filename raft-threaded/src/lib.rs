@@ -188,8 +188,8 @@ pub use raft_core;
 pub use raft_core::replica::ImportOptions;
 
 pub use self::address::{
-    InvalidAddress, InvalidNode, List, ListenAddressError, NodeIdError, list_of, parse_address,
-    parse_listen_address, parse_member_address, parse_node_id, parse_nodes, split_list,
+    InvalidAddress, InvalidNode, List, list_of, parse_address, parse_listen_address,
+    parse_member_address, parse_node_id, parse_nodes, split_list,
 };
 pub use self::client::Client;
 pub use self::client::futures::AsyncClient;
@@ -200,19 +200,19 @@ pub use self::client::watch::{Watch, WatchError};
 #[doc(no_inline)]
 pub use self::custom_transport::{Mailbox, Transport};
 pub use self::error::admin::AdminError;
-pub use self::error::host::HostError;
-pub use self::error::peers::PeersError;
+pub use self::error::credentials::CredentialError;
+pub use self::error::probe::ProbeError;
 pub use self::error::retry::Retry;
-pub use self::error::{ClientError, JoinerError, SalvageError, StartError, StopError};
+pub use self::error::storage::StorageError;
+pub use self::error::{ClientError, StartError, StopError};
 pub use self::host::Host;
 pub use self::host::admin::HostAdmin;
 pub use self::host::options::HostOptions;
 pub use self::host::start::{init_first_host, init_host};
-pub use self::membership::MoveError;
 pub use self::membership::{Force, Joiner, MemberRole, SoloOutcome};
-pub use self::net::password::{Password, PasswordError};
+pub use self::net::password::Password;
 #[cfg(feature = "tls")]
-pub use self::net::tls::{Secret, SecretError, SecretRound, TlsOptions};
+pub use self::net::tls::{Secret, SecretRound, TlsOptions};
 pub use self::remote::{
     AsyncRemoteClient, ClientPort, RemoteAdmin, RemoteClient, RemoteError, RemoteHosts,
     RemoteMember, RemoteOptions, RemoteStatus,
@@ -223,6 +223,7 @@ pub use self::server::options::ServerOptions;
 pub use self::server::{Server, conformance};
 pub use self::status::health::HealthIssue;
 pub use self::status::host::{GroupStatus, GroupTroubles, HostStatus, LinkStatus};
+pub use self::status::kinds::{MemberKind, Standing};
 pub use self::status::log_stats::SyncTimes;
 pub use self::status::{
     CertificateStatus, DivergenceStatus, FormatsStatus, LeaderChangeStatus, MachineCallsStatus,
@@ -231,17 +232,14 @@ pub use self::status::{
 pub use self::storage::disk::file::{FileDisk, NamedFile};
 pub use self::storage::disk::memory::{MemoryDisk, MemoryFile};
 pub use self::storage::folder::backup::{
-    BackupError, load_backup, read_backup, restore_backup, restore_backup_with, save_backup,
-    save_export,
+    load_backup, read_backup, restore_backup, restore_backup_with, save_backup, save_export,
 };
 pub use self::storage::folder::history::collect_history;
 pub use self::storage::folder::host_files::inspect_host;
 pub use self::storage::folder::import::{ImportError, Imported, import};
-pub use self::storage::folder::offline::{
-    StoppedError, reset_stopped, solo_stopped, solo_stopped_at,
-};
+pub use self::storage::folder::offline::{reset_stopped, solo_stopped, solo_stopped_at};
 pub use self::storage::folder::piped_backup::{stream_backup, stream_export};
-pub use self::storage::folder::recordings::{RecordError, save_recording};
+pub use self::storage::folder::recordings::save_recording;
 pub use self::storage::folder::salvage::salvage;
 pub use self::storage::folder::target::mark_unfinished;
 pub use self::storage::folder::{

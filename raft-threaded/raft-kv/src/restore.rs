@@ -7,7 +7,7 @@ use raft_core::wal::SnapshotError;
 use raft_core::{ClusterId, EntryId, NodeId};
 use raft_threaded::os::clock::since_1970;
 use raft_threaded::text::STANDARD_INPUT;
-use raft_threaded::{BackupError, read_backup, restore_backup, restore_backup_with};
+use raft_threaded::{StorageError, read_backup, restore_backup, restore_backup_with};
 
 use crate::store::image::{copy_with_present_lifetimes, count_keys};
 
@@ -38,7 +38,7 @@ pub struct KvVerified {
 /// # Errors
 ///
 /// If the backup is damaged, or is that of another state machine.
-pub fn verify(backup: &Path) -> Result<KvVerified, BackupError> {
+pub fn verify(backup: &Path) -> Result<KvVerified, StorageError> {
     let mut keys = 0;
     let last = read_backup(backup, |source| {
         keys = count_keys(source)?;
@@ -60,7 +60,7 @@ pub fn restore(
     backup: &Path,
     node: (NodeId, &str),
     data: &Path,
-) -> Result<KvRestored, BackupError> {
+) -> Result<KvRestored, StorageError> {
     let now_millis = u64::try_from(since_1970().as_millis()).unwrap_or(u64::MAX);
     let mut expired = 0;
     let rewritten = restore_backup_with(backup, node, data, |clock, source, sink| {
@@ -69,12 +69,12 @@ pub fn restore(
     });
     let (cluster, last) = match rewritten {
         // If the cause is damage instead, the second attempt reports it.
-        Err(BackupError::Snapshot(SnapshotError::Image(
+        Err(StorageError::Snapshot(SnapshotError::Image(
             ImageError::Malformed(_) | ImageError::Truncated { .. },
         ))) => {
             if !backup.is_file() || backup == Path::new(STANDARD_INPUT) {
                 let cause = "the backup of this state machine has to be read twice: save it to a file first";
-                return Err(BackupError::File {
+                return Err(StorageError::File {
                     file: backup.to_path_buf(),
                     error: std::io::Error::other(cause),
                 });

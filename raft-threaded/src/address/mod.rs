@@ -8,19 +8,6 @@ use raft_core::NodeId;
 
 use crate::text::{number, trimmed};
 
-/// The text is not a node id.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "expected the id of a node, a number from 0 to {}, for instance 3",
-    NODE_ID_MAX
-)]
-pub struct NodeIdError;
-
-/// The text is not an address to listen on.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("expected IP:PORT of an address of this machine, for instance 0.0.0.0:7101")]
-pub struct ListenAddressError;
-
 const EXPECTED: &str = "expected HOST:PORT with a port from 1 to 65535, for instance 10.0.0.1:7101";
 
 /// Reasons why a text is not an address at which a node can be reached.
@@ -32,6 +19,9 @@ pub enum InvalidAddress {
         "the replicas of a host have none; use `Host::create`, `Host::attach` or `Host::set_hosts`"
     )]
     OfReplica,
+    /// The text is not an address to listen on.
+    #[error("expected IP:PORT of an address of this machine, for instance 0.0.0.0:7101")]
+    NotForListening,
     /// The text is empty.
     #[error("{expected}; found nothing", expected = EXPECTED)]
     Empty,
@@ -100,21 +90,19 @@ pub enum InvalidAddress {
     Unspecified(String),
 }
 
-/// Reasons why a text is not a list of nodes with their addresses.
+/// Reasons why a text is not the id of a node, or a list of nodes with their addresses.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum InvalidNode {
     /// A node is not given as `ID=HOST:PORT`.
     #[error("expected ID=HOST:PORT, for instance 1=10.0.0.1:7101; found '{0}'")]
     Syntax(String),
-    /// The part before `=` is not a node id.
-    #[error("'{found}' names no node: {error}")]
-    Id {
-        /// The text.
-        found: String,
-        /// The expected format.
-        error: NodeIdError,
-    },
+    /// The text is not a node id.
+    #[error("expected the id of a node, a number from 0 to {NODE_ID_MAX}, for instance 3")]
+    Id,
+    /// The part before `=`, which this contains, is not a node id.
+    #[error("'{0}' names no node: {expected}", expected = Self::Id)]
+    ListedId(String),
     /// The part after `=` is not an address.
     #[error("'{found}' is no address: {error}")]
     Address {
@@ -248,7 +236,7 @@ pub(crate) fn check_not_for_listening(text: &str) -> Result<(), InvalidAddress> 
 /// # Errors
 ///
 /// A description of the expected format.
-pub fn parse_listen_address(text: &str) -> Result<SocketAddr, ListenAddressError> {
+pub fn parse_listen_address(text: &str) -> Result<SocketAddr, InvalidAddress> {
     let text = bare(text);
     if let Some((host, port)) = text.rsplit_once(':')
         && host.eq_ignore_ascii_case("localhost")
@@ -256,7 +244,7 @@ pub fn parse_listen_address(text: &str) -> Result<SocketAddr, ListenAddressError
     {
         return Ok((Ipv4Addr::LOCALHOST, port).into());
     }
-    text.parse().map_err(|_| ListenAddressError)
+    text.parse().map_err(|_| InvalidAddress::NotForListening)
 }
 
 /// Parses a node id: a number from 0 to 2⁶³ - 1. `node-3`, the name of a node's data folder, is also accepted.
@@ -264,10 +252,10 @@ pub fn parse_listen_address(text: &str) -> Result<SocketAddr, ListenAddressError
 /// # Errors
 ///
 /// A description of the expected format.
-pub fn parse_node_id(text: &str) -> Result<NodeId, NodeIdError> {
+pub fn parse_node_id(text: &str) -> Result<NodeId, InvalidNode> {
     let id = number(without_prefix(trimmed(text), "node-"));
     let id = id.filter(|id| *id <= NODE_ID_MAX);
-    id.map(NodeId).ok_or(NodeIdError)
+    id.map(NodeId).ok_or(InvalidNode::Id)
 }
 
 /// Parses a list of nodes with the addresses at which their peers reach them: `1=db1:7101,2=db2:7101`. Commas,
@@ -349,10 +337,7 @@ pub fn split_list(text: &str) -> Vec<String> {
 fn parse_node(text: &str) -> Result<(NodeId, String), InvalidNode> {
     let wrong = || InvalidNode::Syntax(text.to_string());
     let (id, address) = text.split_once('=').ok_or_else(wrong)?;
-    let node = parse_node_id(id).map_err(|error| InvalidNode::Id {
-        found: id.to_string(),
-        error,
-    })?;
+    let node = parse_node_id(id).map_err(|_| InvalidNode::ListedId(id.to_string()))?;
     let address = parse_member_address(address).map_err(|error| InvalidNode::Address {
         found: address.to_string(),
         error,

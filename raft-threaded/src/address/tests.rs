@@ -115,7 +115,10 @@ fn listen_addresses_are_ip_addresses_or_localhost() {
         assert_eq!(parse_listen_address(typed), Ok(meant.parse().unwrap()));
     }
     for wrong in ["db1:7101", "0.0.0.0", ":7101", "::1:7101", "7101", ""] {
-        assert_eq!(parse_listen_address(wrong), Err(ListenAddressError));
+        assert_eq!(
+            parse_listen_address(wrong),
+            Err(InvalidAddress::NotForListening)
+        );
     }
 }
 
@@ -128,7 +131,7 @@ fn node_ids_are_accepted_up_to_63_bits() {
         assert_eq!(parse_node_id(three), Ok(NodeId(3)), "{three}");
     }
     for wrong in ["9223372036854775808", "-1", "x", "", "node-", "node-x"] {
-        assert_eq!(parse_node_id(wrong), Err(NodeIdError), "{wrong}");
+        assert_eq!(parse_node_id(wrong), Err(InvalidNode::Id), "{wrong}");
     }
 }
 

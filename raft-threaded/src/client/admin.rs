@@ -8,9 +8,10 @@ use raft_core::{ClusterId, EntryId, Index, MemberChange, MembershipChange, NodeI
 
 use crate::client::Client;
 use crate::error::ClientError;
+use crate::error::storage::StorageError;
 use crate::membership::{Force, Joiner, SoloOutcome};
 use crate::status::MemberStatus;
-use crate::storage::folder::backup::{BackupError, save_backup, save_export};
+use crate::storage::folder::backup::{save_backup, save_export};
 
 impl<S: StateMachine> Client<S> {
     /// Changes the membership atomically; returns the entry with the new configuration.
@@ -224,7 +225,7 @@ impl<S: StateMachine> Client<S> {
     ///
     /// As [`Client::read_barrier`]. Also if the state cannot be encoded, or the file cannot be
     /// written. An existing file is not replaced.
-    pub fn backup(&self, to: &Path) -> Result<EntryId, BackupError> {
+    pub fn backup(&self, to: &Path) -> Result<EntryId, StorageError> {
         self.without_retries().read_barrier()?;
         self.backup_stale(to)
     }
@@ -235,15 +236,15 @@ impl<S: StateMachine> Client<S> {
     /// # Errors
     ///
     /// If the state cannot be encoded, or the file cannot be written. An existing file is not replaced.
-    pub fn backup_stale(&self, to: &Path) -> Result<EntryId, BackupError> {
+    pub fn backup_stale(&self, to: &Path) -> Result<EntryId, StorageError> {
         let read = |id, offset| {
             let part = self.requests.read_snapshot(id, offset).wait()?;
-            Ok::<_, BackupError>(part?)
+            Ok::<_, StorageError>(part?)
         };
         match self.snapshot() {
             Ok(id) => match save_backup(to, |offset| read(id, offset)) {
                 // The node has a later snapshot, and needed the space of this one.
-                Err(BackupError::Snapshot(SnapshotError::Missing { .. })) => {
+                Err(StorageError::Snapshot(SnapshotError::Missing { .. })) => {
                     save_export(to, Index(0), read)
                 }
                 saved => saved.map(|()| id),

@@ -1,15 +1,16 @@
-//! Errors of the procedures on hosts.
+//! Errors of the administration of hosts.
 
 use std::path::PathBuf;
 
-use raft_core::groups::{GroupHosts, ProcedureError, Report};
+use raft_core::groups::{GroupHosts, GroupsError, ProcedureError, Report};
 use raft_core::{GroupId, NodeId};
 
-use crate::error::host::HostError;
+use crate::error::ClientError;
 use crate::error::remote::RemoteError;
 
-/// Reasons why a call of a [`HostAdmin`](crate::HostAdmin) or of [`RemoteHosts`](crate::RemoteHosts) has not succeeded. A part of
-/// its work may be done, and the call can be repeated.
+/// Reasons why a call of a [`Host`](crate::Host), a [`HostAdmin`](crate::HostAdmin) or
+/// [`RemoteHosts`](crate::RemoteHosts) has not succeeded. A part of its work may be done, and the
+/// call can be repeated.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum AdminError {
@@ -19,9 +20,36 @@ pub enum AdminError {
     /// The procedure has left groups unfinished, or a host did not answer.
     #[error("{0}")]
     Incomplete(Box<Report>),
-    /// The host in this process has stopped, or has refused.
+    /// This host has no replica of the group.
+    #[error("this host has no replica of group {0}; ask one of the group's hosts")]
+    NoReplica(GroupId),
+    /// A group was not created or changed, or the outcome is not known.
     #[error(transparent)]
-    Host(#[from] HostError),
+    Group(#[from] GroupsError),
+    /// The host has stopped, or the call was made on one of its threads.
+    #[error(transparent)]
+    Client(#[from] ClientError),
+    /// The list of hosts is invalid, and was not changed.
+    #[error("{0}")]
+    Hosts(String),
+    /// The host uses the new list of hosts, but its data folder could not record it. The call can be
+    /// repeated.
+    #[error("the list of hosts is in use, but cannot be stored: {0}")]
+    HostsNotStored(String),
+    /// A new store could not be made, and nothing is left of it.
+    #[error("cannot create a store of group {group}: {cause}")]
+    Store {
+        /// The group.
+        group: GroupId,
+        /// The error of the disk, of the backup or of the program.
+        cause: String,
+    },
+    /// A recording could not be saved.
+    #[error("no recording was saved: {0}")]
+    Recording(String),
+    /// The data folder could not record whether the host is closed. The call can be repeated.
+    #[error("cannot store whether the host is closed: {0}")]
+    Closing(String),
     /// No host in another process has answered, or the password is wrong.
     #[error(transparent)]
     Remote(#[from] RemoteError),

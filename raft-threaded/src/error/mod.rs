@@ -2,25 +2,25 @@
 
 pub(crate) mod admin;
 pub(crate) mod advice;
-pub(crate) mod host;
+pub(crate) mod credentials;
 pub(crate) mod orders;
-pub(crate) mod peers;
+pub(crate) mod probe;
 pub(crate) mod remote;
 pub(crate) mod retry;
+pub(crate) mod storage;
 
 use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use raft_core::replica::{ImageError, MachineFailure, RequestError, SnapshotRefusal};
-use raft_core::wal::{DiskError, RecoveryError, SnapshotError};
-use raft_core::{ClusterId, HaltReason, Index, NodeId, Rejection, RestoreError};
+use raft_core::wal::{DiskError, RecoveryError};
+use raft_core::{ClusterId, HaltReason, Index, NodeId, PeerListError, Rejection, RestoreError};
 
 use crate::address::InvalidAddress;
 use crate::error::advice::Advised;
-use crate::error::peers::PeersError;
+use crate::error::probe::ProbeError;
 use crate::error::retry::{Failure, Retry};
-use crate::membership::MoveError;
 use crate::os::disk_limit::{DiskLimit, explained};
 use crate::os::random::NoRandomness;
 use crate::threads::serving::WOULD_DEADLOCK;
@@ -150,7 +150,7 @@ pub enum StartError {
     },
     /// The list of peers in the options is invalid.
     #[error(transparent)]
-    Peers(#[from] PeersError),
+    Peers(ClientError),
     /// The server cannot listen on an address.
     #[error("cannot listen on {address} for {purpose}: {error}{hint}", hint = hint(error))]
     Listen {
@@ -320,30 +320,6 @@ fn hint(error: &io::Error) -> &'static str {
     }
 }
 
-/// Reasons why no data folder could be salvaged from others.
-#[derive(Debug, thiserror::Error)]
-pub enum SalvageError {
-    /// A folder cannot be used, or none of the logs can be read.
-    #[error(transparent)]
-    Folder(#[from] StartError),
-    /// The folders belong to different clusters.
-    #[error(
-        "{folder} belongs to cluster {found}, but the folders before it belong to cluster {expected}; give folders \
-         of one cluster"
-    )]
-    Strange {
-        /// The folder.
-        folder: PathBuf,
-        /// The cluster of the folders before it.
-        expected: ClusterId,
-        /// The cluster of this folder.
-        found: ClusterId,
-    },
-    /// A snapshot could not be copied.
-    #[error(transparent)]
-    Snapshot(#[from] SnapshotError),
-}
-
 /// Returns the next step after a failure of the log.
 fn after(error: &DiskError) -> String {
     match error {
@@ -451,6 +427,12 @@ pub enum ClientError {
     /// No snapshot was taken, because of the image of the state machine. The node goes on, and keeps its log.
     #[error("no snapshot was taken: {0}")]
     Image(ImageError),
+    /// The list of peers is invalid, or the node cannot use it.
+    #[error(transparent)]
+    PeerList(#[from] PeerListError),
+    /// The server has a list of peers already.
+    #[error("this server has a list of peers already; restart it to give it another one")]
+    HasPeers,
     /// The new address of a node is invalid; nothing was changed.
     #[error("'{address}' is no address: {error}")]
     Address {
@@ -459,9 +441,9 @@ pub enum ClientError {
         /// The cause.
         error: InvalidAddress,
     },
-    /// A node that was to be attached did not answer as expected; nothing was changed.
+    /// A node that was to be attached or moved did not answer as expected; nothing was changed.
     #[error(transparent)]
-    Joiner(#[from] JoinerError),
+    Probe(#[from] ProbeError),
     /// Nodes were to be added, but could not connect to the leader. Nothing was changed, unless an earlier leader had begun the
     /// attachment: the nodes may then be learners until it is repeated.
     #[error(
@@ -486,9 +468,6 @@ pub enum ClientError {
         /// or cannot serve yet.
         missing: Vec<NodeId>,
     },
-    /// A member was not found at its new address; nothing was changed.
-    #[error(transparent)]
-    Move(#[from] MoveError),
     /// A request was meant for another node.
     #[error("this is node {found}, but node {node} was requested")]
     OtherNode {
@@ -592,10 +571,11 @@ impl ClientError {
             Self::Snapshot(_)
             | Self::Image(_)
             | Self::Address { .. }
-            | Self::Joiner(_)
+            | Self::Probe(_)
+            | Self::PeerList(_)
+            | Self::HasPeers
             | Self::NoAddress { .. }
             | Self::NoMajorityLeft { .. }
-            | Self::Move(_)
             | Self::OtherNode { .. }
             | Self::Occupied { .. }
             | Self::OtherVoters { .. }
@@ -616,61 +596,12 @@ impl ClientError {
             self,
             Self::OtherVoters { .. }
                 | Self::StillAMember { .. }
-                | Self::Move(MoveError::Silent { .. })
+                | Self::Probe(ProbeError::Silent {
+                    is_member: true,
+                    ..
+                })
         )
     }
-}
-
-/// Reasons why a node cannot be attached; its operator must act.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum JoinerError {
-    /// The node does not answer.
-    #[error(
-        "node {node} does not answer at {address}: {error}; start it there first, with {}",
-        Advised::StartJoiner(*node)
-    )]
-    Silent {
-        /// The node to attach.
-        node: NodeId,
-        /// The address at which it was expected.
-        address: String,
-        /// The error of the operating system.
-        error: String,
-    },
-    /// The address does not belong to a node.
-    #[error("node {node} was expected at {address}: {error}")]
-    NotAPeer {
-        /// The node to attach.
-        node: NodeId,
-        /// The address at which it was expected.
-        address: String,
-        /// A description of what answered instead.
-        error: String,
-    },
-    /// A different node answers at the address.
-    #[error("expected node {node} at {address}, found node {found}")]
-    OtherNode {
-        /// The node to attach.
-        node: NodeId,
-        /// The address at which it was expected.
-        address: String,
-        /// The node that answered.
-        found: NodeId,
-    },
-    /// The node belongs to another cluster.
-    #[error(
-        "node {node} at {address} belongs to cluster {cluster}; reset it with {} before attaching it to another \
-         cluster; that deletes its data, so first make sure that it is not the only copy",
-        Advised::Reset
-    )]
-    Occupied {
-        /// The node to attach.
-        node: NodeId,
-        /// Its address.
-        address: String,
-        /// The cluster that it belongs to.
-        cluster: ClusterId,
-    },
 }
 
 /// Returns the names of nodes, joined by "and".
@@ -689,8 +620,9 @@ mod tests {
         let node = NodeId(3);
         let error = String::new();
         let directory = PathBuf::new();
-        let silent = JoinerError::Silent {
+        let silent = ProbeError::Silent {
             node,
+            is_member: false,
             address: String::new(),
             error,
         };

@@ -1,11 +1,10 @@
 //! The errors of the engine's administration, in the terms of a server.
 
-use raft_core::NodeId;
 use raft_core::engine::{AdminError, AskError};
 use raft_core::replica::LeaveRefusal;
 
-use super::{ClientError, JoinerError};
-use crate::membership::MoveError;
+use super::ClientError;
+use super::probe::ProbeError;
 
 pub(crate) const fn leave_error(refusal: LeaveRefusal) -> ClientError {
     match refusal {
@@ -24,70 +23,45 @@ pub(crate) fn order_error(error: AdminError) -> ClientError {
             node,
             address,
             expected,
+            error: AskError::Silent(error),
+        } => ClientError::Probe(ProbeError::Silent {
+            node,
+            address,
             error,
-        } => match expected {
-            Some(_) => unanswered_member(node, address, error).into(),
-            None => unanswered_joiner(node, address, error).into(),
-        },
+            is_member: expected.is_some(),
+        }),
+        AdminError::Unanswered {
+            node,
+            address,
+            error: AskError::NotAPeer(error) | AskError::Untrusted(error),
+            ..
+        } => ClientError::Probe(ProbeError::NotAPeer {
+            node,
+            address,
+            error,
+        }),
         AdminError::Unexpected {
             node,
             address,
             expected,
             found,
-        } => match (expected, found.member.node) {
-            (Some(_), found) if found != node => MoveError::OtherNode {
+        } => ClientError::Probe(match expected {
+            _ if found.member.node != node => ProbeError::OtherNode {
                 node,
                 address,
-                found,
-            }
-            .into(),
-            (None, found) if found != node => JoinerError::OtherNode {
-                node,
-                address,
-                found,
-            }
-            .into(),
-            (Some(expected), _) => ClientError::from(MoveError::OtherStore {
+                found: found.member.node,
+            },
+            Some(expected) => ProbeError::OtherStore {
                 node,
                 address,
                 expected: (expected.member.store, expected.cluster),
                 found: (found.member.store, found.cluster),
-            }),
-            (None, _) => ClientError::from(JoinerError::Occupied {
+            },
+            None => ProbeError::Occupied {
                 node,
                 address,
                 cluster: found.cluster,
-            }),
-        },
-    }
-}
-
-fn unanswered_member(node: NodeId, address: String, error: AskError) -> MoveError {
-    match error {
-        AskError::Silent(error) => MoveError::Silent {
-            node,
-            address,
-            error,
-        },
-        AskError::NotAPeer(error) | AskError::Untrusted(error) => MoveError::NotAPeer {
-            node,
-            address,
-            error,
-        },
-    }
-}
-
-fn unanswered_joiner(node: NodeId, address: String, error: AskError) -> JoinerError {
-    match error {
-        AskError::Silent(error) => JoinerError::Silent {
-            node,
-            address,
-            error,
-        },
-        AskError::NotAPeer(error) | AskError::Untrusted(error) => JoinerError::NotAPeer {
-            node,
-            address,
-            error,
-        },
+            },
+        }),
     }
 }

@@ -22,7 +22,7 @@ use crate::client::feed::{Feed, Feeds};
 use crate::client::handle::ServerHandle;
 use crate::client::pending::Pending;
 use crate::error::ClientError;
-use crate::error::host::HostError;
+use crate::error::admin::AdminError;
 use crate::mutex::lock;
 use crate::ports::Counts;
 use crate::runtime::group::SendMachine;
@@ -117,18 +117,18 @@ impl<S: SendMachine> HostHandle<S> {
     }
 
     /// Returns the id of the present replica of a group.
-    pub(super) fn id(&self, group: GroupId) -> Result<ReplicaId, HostError> {
+    pub(super) fn id(&self, group: GroupId) -> Result<ReplicaId, AdminError> {
         match lock(&self.directory).get(&group) {
             Some(listed) => Ok(listed.id),
-            None => Err(HostError::NoReplica(group)),
+            None => Err(AdminError::NoReplica(group)),
         }
     }
 
     /// Returns a client of the present replica of a group. It stays bound to that replica, even if the group gets another one.
-    pub(crate) fn client(&self, group: GroupId) -> Result<Client<S>, HostError> {
+    pub(crate) fn client(&self, group: GroupId) -> Result<Client<S>, AdminError> {
         let mut directory = lock(&self.directory);
         let Some(listed) = directory.get_mut(&group) else {
-            return Err(HostError::NoReplica(group));
+            return Err(AdminError::NoReplica(group));
         };
 
         // All clients of a replica share one feed of its events. The first client creates it.
@@ -190,7 +190,7 @@ impl<S: SendMachine> HostHandle<S> {
     pub(super) fn request(
         &self,
         begin: impl FnOnce(&mut Replicas<S>, &Io, Callback) + Send + 'static,
-    ) -> Pending<Result<(), HostError>> {
+    ) -> Pending<Result<(), AdminError>> {
         self.send(|replicas, io, answer| {
             begin(replicas, io, Box::new(|result| answer.end(Ok(result))))
         })

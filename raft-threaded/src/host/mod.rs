@@ -26,7 +26,7 @@ use self::admin::HostAdmin;
 use self::handle::HostHandle;
 use crate::client::Client;
 use crate::client::pending::Pending;
-use crate::error::host::HostError;
+use crate::error::admin::AdminError;
 use crate::error::{ClientError, StopError};
 use crate::membership::Force;
 use crate::os::random::random;
@@ -94,7 +94,7 @@ where
     pub fn set_hosts(
         &self,
         hosts: impl IntoIterator<Item = (NodeId, String)>,
-    ) -> Result<(), HostError> {
+    ) -> Result<(), AdminError> {
         self.handle.set_hosts(hosts)
     }
 
@@ -106,7 +106,7 @@ where
     /// # Errors
     ///
     /// If the host has stopped, or its data folder cannot be written.
-    pub fn set_closed(&self, is_closed: bool) -> Result<(), HostError> {
+    pub fn set_closed(&self, is_closed: bool) -> Result<(), AdminError> {
         self.handle.set_closed(is_closed)
     }
 
@@ -123,7 +123,7 @@ where
     ///
     /// It also fails while any known host is silent, because that host may have the group. Forget a
     /// host that is gone for good with [`Host::set_hosts`].
-    pub fn create(&self, group: GroupId, hosts: &[NodeId]) -> Result<(), HostError> {
+    pub fn create(&self, group: GroupId, hosts: &[NodeId]) -> Result<(), AdminError> {
         self.create_all([(group, hosts.to_vec())])
     }
 
@@ -135,7 +135,7 @@ where
     pub fn create_all(
         &self,
         groups: impl IntoIterator<Item = (GroupId, Vec<NodeId>)>,
-    ) -> Result<(), HostError> {
+    ) -> Result<(), AdminError> {
         self.handle.create_groups(groups)
     }
 
@@ -146,7 +146,7 @@ where
     ///
     /// If the other host is unknown, refuses, has a full disk or does not answer, or if the leader refuses. The call can be repeated. After
     /// `AlreadyAMember`, [`Host::groups`] at the other host shows whether it has succeeded, or the member's store is lost.
-    pub fn attach(&self, group: GroupId, host: NodeId) -> Result<(), HostError> {
+    pub fn attach(&self, group: GroupId, host: NodeId) -> Result<(), AdminError> {
         let id = self.handle.id(group)?;
         let attach = move |request| GroupsInput::Attach { request, id, host };
         self.handle
@@ -161,7 +161,7 @@ where
     ///
     /// If there is no leader, the leader refuses, or the outcome is not known. Repeat the call at a member that stays: if that
     /// fails with `NotAMember`, it has succeeded before.
-    pub fn detach(&self, group: GroupId, host: NodeId) -> Result<(), HostError> {
+    pub fn detach(&self, group: GroupId, host: NodeId) -> Result<(), AdminError> {
         let id = self.handle.id(group)?;
         let detach = move |request| GroupsInput::Detach { request, id, host };
         self.handle
@@ -177,7 +177,7 @@ where
     ///
     /// Without force, if the replica does not know that its removal is committed. It may learn that a moment after
     /// [`Host::detach`] has returned at another host, or never if it was cut off.
-    pub fn delete(&self, group: GroupId, force: Force) -> Result<(), HostError> {
+    pub fn delete(&self, group: GroupId, force: Force) -> Result<(), AdminError> {
         let id = self.handle.id(group)?;
         self.handle
             .request(move |replicas, io, done| replicas.delete(io, id, force, done))
@@ -192,7 +192,7 @@ where
     ///
     /// If this or a linked host has a replica of the group, as for [`Host::create`]; if the backup is damaged, the disk is full, or the program refuses. If other
     /// stores have reached `replicas_max` meanwhile, a halted replica is left: delete it.
-    pub fn restore(&self, group: GroupId, backup: &Path) -> Result<(), HostError> {
+    pub fn restore(&self, group: GroupId, backup: &Path) -> Result<(), AdminError> {
         let cluster = ClusterId(random().map_err(|_| ClientError::NoRandomness)?);
         self.handle.restore(group, cluster, 0, backup)
     }
@@ -206,14 +206,14 @@ where
     /// # Errors
     ///
     /// As [`Host::restore`]: [`Occupied`](raft_core::groups::GroupsError::Occupied) if this host has
-    /// the group already. [`HostError::Store`] if an option is out of range, or if the machine or its
+    /// the group already. [`AdminError::Store`] if an option is out of range, or if the machine or its
     /// image fails.
     pub fn import(
         &self,
         group: GroupId,
         machine: S,
         options: &ImportOptions,
-    ) -> Result<(), HostError> {
+    ) -> Result<(), AdminError> {
         self.handle.import(group, machine, options.clone())
     }
 
@@ -224,7 +224,7 @@ where
     /// # Errors
     ///
     /// If this host has no replica of the group.
-    pub fn client(&self, group: GroupId) -> Result<Client<S>, HostError> {
+    pub fn client(&self, group: GroupId) -> Result<Client<S>, AdminError> {
         self.handle.client(group)
     }
 
@@ -233,7 +233,7 @@ where
     /// # Errors
     ///
     /// If this host has no replica of the group.
-    pub fn leadership(&self, group: GroupId) -> Result<LeadershipEvents, HostError> {
+    pub fn leadership(&self, group: GroupId) -> Result<LeadershipEvents, AdminError> {
         Ok(self.client(group)?.requests.leadership())
     }
 
@@ -256,7 +256,7 @@ where
     /// # Errors
     ///
     /// If this host has no replica of the group, or has stopped.
-    pub fn record(&self, group: GroupId, bytes_max: usize) -> Result<(), HostError> {
+    pub fn record(&self, group: GroupId, bytes_max: usize) -> Result<(), AdminError> {
         let id = self.handle.id(group)?;
         self.handle
             .call(move |replicas, _| replicas.record(id, bytes_max))?;
@@ -268,17 +268,17 @@ where
     /// # Errors
     ///
     /// If the replica is not recorded, or the file exists or cannot be written.
-    pub fn save_recording(&self, group: GroupId, to: &Path) -> Result<(), HostError> {
+    pub fn save_recording(&self, group: GroupId, to: &Path) -> Result<(), AdminError> {
         let id = self.handle.id(group)?;
         let recording = self
             .handle
             .call(move |replicas, _| replicas.recording(id))?;
         let Some(pieces) = recording else {
             let advice = "call `Host::record` first, with enough memory";
-            return Err(HostError::Recording(advice.into()));
+            return Err(AdminError::Recording(advice.into()));
         };
         // This thread writes the file, because the driving thread must not wait for the disk.
-        save_recording(to, &pieces).map_err(|error| HostError::Recording(error.to_string()))
+        save_recording(to, &pieces).map_err(|error| AdminError::Recording(error.to_string()))
     }
 
     /// Stops the host as planned, as [`Server::shutdown`](crate::Server::shutdown) stops a server:

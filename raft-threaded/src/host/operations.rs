@@ -24,7 +24,6 @@ use super::options::{HostList, collect_hosts};
 use super::start::parse_hosts;
 use crate::error::ClientError;
 use crate::error::admin::AdminError;
-use crate::error::host::HostError;
 use crate::mutex::lock;
 use crate::os::clock;
 use crate::os::random::random;
@@ -63,24 +62,24 @@ impl<S: SendMachine> HostHandle<S> {
     pub(crate) fn set_hosts(
         &self,
         hosts: impl IntoIterator<Item = (NodeId, String)>,
-    ) -> Result<(), HostError> {
+    ) -> Result<(), AdminError> {
         let HostList { hosts, repeated } = collect_hosts(hosts);
         let hosts = parse_hosts(&hosts, repeated, self.address_form)
-            .map_err(|error| HostError::Hosts(error.to_string()))?;
+            .map_err(|error| AdminError::Hosts(error.to_string()))?;
         let file = self.call(|replicas, io| {
             replicas.set_hosts(io, hosts);
             Arc::clone(&replicas.hosts_file)
         })?;
         file.flush()
-            .map_err(|error| HostError::HostsNotStored(error.to_string()))
+            .map_err(|error| AdminError::HostsNotStored(error.to_string()))
     }
 
     /// Durably closes the host to new replicas, or opens it.
-    pub(crate) fn set_closed(&self, is_closed: bool) -> Result<(), HostError> {
+    pub(crate) fn set_closed(&self, is_closed: bool) -> Result<(), AdminError> {
         // A host that has stopped no longer owns its folder, and its own threads must not wait here.
         self.call(|_, _| ())?;
         let _closing = lock(&self.closing);
-        set_mark(&self.data, is_closed).map_err(|error| HostError::Closing(error.to_string()))?;
+        set_mark(&self.data, is_closed).map_err(|error| AdminError::Closing(error.to_string()))?;
         self.call(move |replicas, _| replicas.set_closed(is_closed))?;
         info!(is_closed, "changed whether this host takes new replicas");
         Ok(())
@@ -91,7 +90,7 @@ impl<S: SendMachine> HostHandle<S> {
     pub(crate) fn create_groups(
         &self,
         groups: impl IntoIterator<Item = (GroupId, Vec<NodeId>)>,
-    ) -> Result<(), HostError> {
+    ) -> Result<(), AdminError> {
         let groups = Vec::from_iter(groups);
         for (_, hosts) in &groups {
             if !GroupHosts::of_voters(hosts.iter().copied()).is_valid() {
@@ -132,7 +131,7 @@ impl<S: SendMachine> HostHandle<S> {
         cluster: ClusterId,
         awaited_voters: u32,
         backup: &Path,
-    ) -> Result<(), HostError> {
+    ) -> Result<(), AdminError> {
         let identity = self.reserve(group, cluster)?;
         let backup = backup.to_path_buf();
         self.create_from(identity, MachineFiles::OfReplica, move |folder| {
@@ -146,7 +145,7 @@ impl<S: SendMachine> HostHandle<S> {
         group: GroupId,
         machine: S,
         mut options: ImportOptions,
-    ) -> Result<(), HostError> {
+    ) -> Result<(), AdminError> {
         let cluster = ClusterId(random().map_err(|_| ClientError::NoRandomness)?);
         // This comes first: a host that has just started knows the versions of no other one.
         let identity = self.reserve(group, cluster)?;
@@ -170,7 +169,7 @@ impl<S: SendMachine> HostHandle<S> {
 
     /// Reserves the id of a group for a new store on this host, because two groups with one id
     /// must not exist. [`HostHandle::create_from`] ends the reservation.
-    fn reserve(&self, group: GroupId, cluster: ClusterId) -> Result<Identity, HostError> {
+    fn reserve(&self, group: GroupId, cluster: ClusterId) -> Result<Identity, AdminError> {
         let store = StorageId(random().map_err(|_| ClientError::NoRandomness)?);
         let identity = Identity {
             group,
@@ -192,7 +191,7 @@ impl<S: SendMachine> HostHandle<S> {
         identity: Identity,
         files: MachineFiles,
         fill: impl FnOnce(FileDisk) -> Result<Restored, NotCreated> + Send + 'static,
-    ) -> Result<(), HostError> {
+    ) -> Result<(), AdminError> {
         self.request(move |replicas, io, done| replicas.restore(io, identity, files, done, fill))
             .wait()?
     }
@@ -216,7 +215,7 @@ impl<S: SendMachine> HostHandle<S> {
         // The channel has room for the result, and this thread may have given up.
         let done = Box::new(move |result| drop(done.try_send(result)));
         let begun = self.call(move |replicas, io| replicas.begin_procedure(io, procedure, done));
-        let request = begun.map_err(HostError::from)?;
+        let request = begun?;
         let _cancel_on_drop = CancelOnDrop {
             host: self,
             request,
@@ -227,14 +226,14 @@ impl<S: SendMachine> HostHandle<S> {
                 Ok(result) => return Ok(result?),
                 // The host drops the sender when it stops.
                 Err(RecvTimeoutError::Disconnected) => {
-                    return Err(HostError::from(ClientError::Stopped).into());
+                    return Err(ClientError::Stopped.into());
                 }
                 Err(RecvTimeoutError::Timeout) => {}
             }
 
             // There is no report if the procedure has just ended. The next wait then gets its result.
             let report = self.call(move |replicas, _| replicas.progress(request));
-            if let Some(report) = report.map_err(HostError::from)?
+            if let Some(report) = report?
                 && progress(&report).is_break()
             {
                 return Err(ProcedureError::Cancelled.into());
@@ -273,6 +272,6 @@ impl<S: SendMachine> Operator for HostHandle<S> {
     }
 
     fn create_all(&self, groups: Vec<(GroupId, Vec<NodeId>)>) -> Result<(), AdminError> {
-        Ok(self.create_groups(groups)?)
+        self.create_groups(groups)
     }
 }

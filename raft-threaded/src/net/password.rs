@@ -8,6 +8,7 @@ use bytes::Bytes;
 use subtle::{Choice, ConstantTimeEq};
 use tracing::warn;
 
+use crate::error::credentials::CredentialError;
 use crate::mutex::lock;
 use crate::net::watched_file::{Reloaded, Source};
 use crate::text::{number, read_text, trimmed};
@@ -16,29 +17,6 @@ use crate::text::{number, read_text, trimmed};
 /// to a new one while others still use the old one.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Password(Passwords);
-
-/// Reasons why a secret or a file provides no password.
-#[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum PasswordError {
-    /// The file cannot be read, or is not a text with passwords.
-    #[error("cannot read the password in {file}: {error}", file = file.display())]
-    Unreadable {
-        /// The file.
-        file: PathBuf,
-        /// The error of the operating system, or the cause.
-        error: io::Error,
-    },
-    /// The first line of the file is empty.
-    #[error("the first line of {file} is empty, expected a password", file = file.display())]
-    Missing {
-        /// The file.
-        file: PathBuf,
-    },
-    /// The secret is empty, or only white space.
-    #[error("the password is empty or blank: check the variable or setting that it comes from")]
-    Empty,
-}
 
 #[derive(Clone)]
 enum Passwords {
@@ -65,10 +43,10 @@ impl Password {
     /// # Errors
     ///
     /// If the secret is empty or only white space, for example because a variable is not set.
-    pub fn from_secret(secret: impl Into<Bytes>) -> Result<Self, PasswordError> {
+    pub fn from_secret(secret: impl Into<Bytes>) -> Result<Self, CredentialError> {
         let secret = secret.into();
         if secret.trim_ascii().is_empty() {
-            return Err(PasswordError::Empty);
+            return Err(CredentialError::EmptyPassword);
         }
         Ok(Self(Passwords::Given([secret].into())))
     }
@@ -79,7 +57,7 @@ impl Password {
     /// # Errors
     ///
     /// If the file cannot be read, its first line is blank, or it holds settings, a key, or only comments (`# …`).
-    pub fn from_file(file: impl Into<PathBuf>) -> Result<Self, PasswordError> {
+    pub fn from_file(file: impl Into<PathBuf>) -> Result<Self, CredentialError> {
         let file = Reloaded::new(PasswordFile {
             path: file.into(),
             secrets: Mutex::default(),
@@ -163,7 +141,7 @@ impl Eq for Passwords {}
 
 impl Source for PasswordFile {
     type Value = Arc<[Bytes]>;
-    type Error = PasswordError;
+    type Error = CredentialError;
 
     const NAME: &'static str = "passwords";
 
@@ -171,9 +149,10 @@ impl Source for PasswordFile {
         vec![&self.path]
     }
 
-    fn read(&self) -> Result<Arc<[Bytes]>, PasswordError> {
+    fn read(&self) -> Result<Arc<[Bytes]>, CredentialError> {
         let file = || self.path.clone();
-        let unreadable = |error| PasswordError::Unreadable {
+        let unreadable = |error| CredentialError::Unreadable {
+            what: "password",
             file: file(),
             error,
         };
@@ -187,7 +166,7 @@ impl Source for PasswordFile {
             let line = line.trim_matches('\u{feff}');
             let visible = trimmed(line.trim_matches(char::is_control));
             if visible.is_empty() && number == 1 {
-                return Err(PasswordError::Missing { file: file() });
+                return Err(CredentialError::NoPassword { file: file() });
             } else if let Some(found) = mistake(line).filter(|_| !visible.is_empty()) {
                 return Err(invalid(format!("line {number} has {found}")));
             } else if is_comment(visible) {
@@ -252,7 +231,7 @@ mod tests {
         for secret in ["", " ", "\r\n"] {
             assert!(matches!(
                 Password::from_secret(secret),
-                Err(PasswordError::Empty)
+                Err(CredentialError::EmptyPassword)
             ));
         }
         assert!(Password::from_secret(" a ").unwrap().is(b" a "));

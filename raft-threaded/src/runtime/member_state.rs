@@ -4,17 +4,18 @@ use raft_core::replica::MembershipState;
 use raft_core::{EntryId, Span, Status, Time};
 
 use crate::error::ClientError;
+use crate::status::kinds::Standing;
 
 /// The silence of the leader after which an attachment counts as abandoned.
 pub(crate) const ABANDONED_AFTER: Span = Span::from_millis(120_000);
 
-/// Returns the name shown in the status.
-pub(crate) fn name(status: &Status<'_>, now: Time) -> &'static str {
+/// Returns what the status shows.
+pub(crate) fn standing(status: &Status<'_>, now: Time) -> Standing {
     match MembershipState::of(status, now, ABANDONED_AFTER) {
-        MembershipState::Member => "member",
-        MembershipState::Waiting => "waiting",
-        MembershipState::Joining => "joining",
-        MembershipState::Outside | MembershipState::RemovedBy(_) => "removed",
+        MembershipState::Member => Standing::Member,
+        MembershipState::Waiting => Standing::Waiting,
+        MembershipState::Joining => Standing::Joining,
+        MembershipState::Outside | MembershipState::RemovedBy(_) => Standing::Removed,
     }
 }
 

@@ -22,7 +22,7 @@ use self::options::ServerOptions;
 use crate::client::Client;
 use crate::client::handle::ServerHandle;
 use crate::client::pending::Pending;
-use crate::error::peers::PeersError;
+use crate::error::storage::StorageError;
 use crate::error::{ClientError, StartError, StopError};
 use crate::net::client_port::Acceptor;
 use crate::net::listener::listen;
@@ -41,7 +41,7 @@ use crate::runtime::resources::Resources;
 use crate::server::start::{Files, start_engine, versions};
 use crate::status::ServerStatus;
 use crate::storage::disk::file::FileDisk;
-use crate::storage::folder::recordings::{RecordError, save_recording};
+use crate::storage::folder::recordings::save_recording;
 use crate::storage::folder::{identity_of, init_if_empty, open, recovery};
 use crate::storage::log::writer::{self, LogWork};
 use crate::threads::inbox::{self, Wakeup};
@@ -239,7 +239,7 @@ where
             running: Running::start(parts, ports, move |jobs| writer::run(log, jobs))?,
         };
         if let Some(peers) = options.peers {
-            server.set_peers(peers)?;
+            server.set_peers(peers).map_err(StartError::Peers)?;
         }
         monitored.get_or_init(|| server.client());
         Ok(server)
@@ -273,7 +273,7 @@ where
     ///
     /// If the list is invalid or lacks this node, or the server has one already. Addresses that are
     /// only for listening, such as `0.0.0.0:7101`, are invalid.
-    pub fn set_peers(&self, peers: PeerList) -> Result<(), PeersError> {
+    pub fn set_peers(&self, peers: PeerList) -> Result<(), ClientError> {
         let begin = |done| PeersCall::Begin(peers, done);
         self.client().requests.formation(begin).wait()?
     }
@@ -294,7 +294,7 @@ where
     /// # Errors
     ///
     /// If the server has stopped, or the file exists or cannot be written.
-    pub fn record(&self, to: &Path) -> Result<(), RecordError> {
+    pub fn record(&self, to: &Path) -> Result<(), StorageError> {
         let requests = self.client().requests;
         let mut pieces = requests.record(None).wait()?;
         for number in 0.. {
@@ -413,7 +413,8 @@ fn prepare(options: &ServerOptions) -> Result<(), StartError> {
         return Ok(());
     };
     if let Some(peers) = &options.peers {
-        peers.check(id).map_err(PeersError::from)?;
+        let checked = peers.check(id);
+        checked.map_err(|error| StartError::Peers(error.into()))?;
     }
     init_if_empty(id, &options.data).map(drop)
 }

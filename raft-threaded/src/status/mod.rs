@@ -3,6 +3,7 @@
 pub(crate) mod health;
 pub(crate) mod host;
 mod json;
+pub(crate) mod kinds;
 pub(crate) mod log_stats;
 
 use std::collections::BTreeMap;
@@ -15,6 +16,7 @@ use raft_core::{
 };
 use serde::{Serialize, Serializer};
 
+use crate::status::kinds::{MemberKind, Standing, write_word};
 use crate::status::log_stats::SyncTimes;
 
 /// A snapshot of a server's state.
@@ -22,11 +24,11 @@ use crate::status::log_stats::SyncTimes;
 pub struct ServerStatus {
     /// The node's id.
     pub id: u64,
-    /// `follower`, `pre-candidate`, `candidate` or `leader`.
-    pub role: String,
-    /// `member`; `waiting` if the node belongs to no cluster yet; `joining` while it receives the log of its cluster and has
-    /// not seen the entry that adds it; or `removed` if it is not in the configuration of its cluster.
-    pub standing: &'static str,
+    /// Its role in elections.
+    #[serde(serialize_with = "write_word")]
+    pub role: RoleKind,
+    /// Whether it is a member.
+    pub standing: Standing,
     /// The node's current term.
     pub term: u64,
     /// The leader of that term, if this node knows it.
@@ -71,9 +73,10 @@ pub struct ServerStatus {
     pub recovering: Option<u64>,
     /// How often that has been found since the start. The disk is not reliable.
     pub disk_losses: u64,
-    /// State of the log's disk: `healthy`; `full`; or `stalled` if a write has taken longer than `disk_stall_timeout`
-    /// (default 2 s). Free space, or transfer leadership to another node.
-    pub disk: &'static str,
+    /// The state of the log's disk. Unless it is healthy, free space, or transfer leadership to
+    /// another node.
+    #[serde(serialize_with = "write_word")]
+    pub disk: DiskHealth,
     /// The cluster's id, in hexadecimal; zero for a node that waits to be attached to a cluster.
     pub cluster_id: String,
     /// The store's id, in hexadecimal.
@@ -343,8 +346,8 @@ pub struct ReceivingStatus {
 pub struct MemberStatus {
     /// The member's id.
     pub id: u64,
-    /// `voter`, `learner`, or `outgoing` for a voter that is being removed or demoted.
-    pub role: &'static str,
+    /// Whether it votes.
+    pub role: MemberKind,
     /// The id of the member's store, in hexadecimal.
     pub store: String,
     /// The member's address for peers, if the configuration has one.
@@ -371,8 +374,9 @@ pub struct ReplicationStatus {
     pub state: &'static str,
     /// The time since the last message from the member, in milliseconds.
     pub silent_ms: u64,
-    /// The state of the member's disk in that message: `healthy`, `full` or `stalled`.
-    pub disk: &'static str,
+    /// The state of the member's disk in that message.
+    #[serde(serialize_with = "write_word")]
+    pub disk: DiskHealth,
 }
 
 impl ServerStatus {

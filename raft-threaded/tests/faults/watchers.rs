@@ -15,8 +15,8 @@ use std::time::Duration;
 use raft_core::replica::{Described, Filter, Simple, WatchRefusal};
 use raft_core::{NodeId, Span};
 use raft_threaded::{
-    ClientPort, Joiner, MemberRole, Password, RemoteAdmin, RemoteOptions, Server, ServerOptions,
-    WatchError, init_joiner,
+    ClientPort, Joiner, MemberKind, MemberRole, Password, RemoteAdmin, RemoteOptions, Server,
+    ServerOptions, WatchError, init_joiner,
 };
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
@@ -242,7 +242,7 @@ impl Cluster {
             };
             eventually("a new voter", || {
                 (admin.attach(vec![joiner.clone()]).is_ok()
-                    || role_of(old + 3).is_some_and(|role| role == "voter"))
+                    || role_of(old + 3).is_some_and(|role| role == MemberKind::Voter))
                 .then_some(())
             });
             progress();

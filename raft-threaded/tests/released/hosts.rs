@@ -10,7 +10,7 @@ use raft_core::replica::{
 };
 use raft_core::wal::InspectedFile;
 use raft_core::{ClusterId, EntryId, GroupId, Index, NodeId, Payload, Term};
-use raft_threaded::{Client, Force, Host, HostError, HostOptions, init_host, inspect_host};
+use raft_threaded::{AdminError, Client, Force, Host, HostOptions, init_host, inspect_host};
 use serde::{Deserialize, Serialize};
 
 use super::support::{eventually, free_port};
@@ -252,7 +252,10 @@ fn check_members(host: &TextHost) {
         (REUSED, HOSTS.to_vec(), vec![]),
     ];
     assert_eq!(Vec::from_iter(members), expected, "host {}", host.id());
-    assert!(matches!(host.client(DELETED), Err(HostError::NoReplica(_))));
+    assert!(matches!(
+        host.client(DELETED),
+        Err(AdminError::NoReplica(_))
+    ));
 }
 
 /// Checks the texts of the busy group, and that its session repeats its replies without executing the commands again.

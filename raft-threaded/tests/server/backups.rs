@@ -8,8 +8,8 @@ use crossbeam_channel::{Receiver, Sender, bounded, unbounded};
 use raft_core::replica::{Applied, Described, Simple, SimpleMachine};
 use raft_core::{EntryId, NodeId, Span};
 use raft_threaded::{
-    BackupError, ClientPort, InitialMember, Password, RemoteAdmin, RemoteOptions, Server,
-    ServerOptions, init, load_backup,
+    ClientPort, InitialMember, Password, RemoteAdmin, RemoteOptions, Server, ServerOptions,
+    StorageError, init, load_backup,
 };
 use tempfile::TempDir;
 
@@ -83,7 +83,7 @@ fn write(server: &Server<Simple<Held>>, numbers: impl IntoIterator<Item = u64>) 
 struct Interrupted {
     seat: InitialMember,
     port: ClientPort,
-    call: JoinHandle<Result<EntryId, BackupError>>,
+    call: JoinHandle<Result<EntryId, StorageError>>,
     file: PathBuf,
     folder: TempDir,
 }

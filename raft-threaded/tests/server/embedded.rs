@@ -8,7 +8,7 @@ use std::thread;
 use raft_core::replica::{ClientSession, RequestError, Serde, SessionId};
 use raft_core::{Consistency, EntryId, HaltReason, NodeId, Span};
 use raft_threaded::{
-    ClientError, Force, InitialMember, InvalidAddress, Joiner, JoinerError, MemberRole, Server,
+    ClientError, Force, InitialMember, InvalidAddress, Joiner, MemberRole, ProbeError, Server,
     ServerOptions, StopError, init, init_joiner,
 };
 
@@ -262,7 +262,7 @@ fn a_program_can_change_members_and_transfer_leadership() {
     assert!(
         matches!(
             nobody,
-            Err(ClientError::Joiner(JoinerError::Silent {
+            Err(ClientError::Probe(ProbeError::Silent {
                 node: NodeId(2),
                 ..
             }))

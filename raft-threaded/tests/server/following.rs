@@ -4,6 +4,7 @@ use std::net::TcpListener;
 use std::time::Duration;
 
 use raft_core::NodeId;
+use raft_core::RoleKind;
 use raft_core::replica::{Described, Filter, Interface, Serde};
 use raft_threaded::{
     ClientPort, InitialMember, Network, NetworkOptions, RemoteClient, RemoteError, RemoteOptions,
@@ -46,7 +47,7 @@ fn an_idle_client_survives_the_replacement_of_all_servers() {
             if let Err(error) = admin.transfer_leadership(Some(NodeId(node))) {
                 println!("the transfer to node {node} is repeated if it does not lead: {error}");
             }
-            (cluster.servers[&node].status().unwrap().role == "leader").then_some(())
+            (cluster.servers[&node].status().unwrap().role == RoleKind::Leader).then_some(())
         });
         admin.detach(&[NodeId(node - 1)]).unwrap();
         // The administrator, the subscriber, and the idle client.

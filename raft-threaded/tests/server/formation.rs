@@ -11,8 +11,8 @@ use raft_core::{
     Bytes, ChangeRefusal, IdentityRefusal, NodeId, PeerList, PeerListError, Rejection, Span,
 };
 use raft_threaded::{
-    ClientError, Force, HealthIssue, ImportOptions, Mailbox, PeersError, Server, StartError,
-    Transport, import, init_if_empty,
+    ClientError, Force, HealthIssue, ImportOptions, Mailbox, Server, StartError, Transport, import,
+    init_if_empty,
 };
 use tempfile::TempDir;
 
@@ -514,7 +514,7 @@ fn an_address_for_listening_is_refused_over_any_transport() {
         for wrong in WRONG {
             for [own, other] in [[wrong, "127.0.0.1:1"], ["127.0.0.1:1", wrong]] {
                 let refused = server.set_peers(PeerList::new([(one, own), (two, other)]));
-                assert!(matches!(refused, Err(PeersError::Address { .. })));
+                assert!(matches!(refused, Err(ClientError::Address { .. })));
             }
             let refused = client.init(one, wrong);
             assert!(matches!(refused, Err(ClientError::Address { .. })));
@@ -540,9 +540,9 @@ fn a_wrong_list_or_folder_is_refused() {
     let lacks_own = server.set_peers(PeerList::new([(two, "db2:7101")]));
     assert_eq!(lacks_own, Err(PeerListError::OwnNodeMissing(one).into()));
     let lacks_port = server.set_peers(PeerList::new([(one, "db1")]));
-    assert!(matches!(lacks_port, Err(PeersError::Address { .. })));
+    assert!(matches!(lacks_port, Err(ClientError::Address { .. })));
     server.set_peers(list.clone()).unwrap();
-    assert_eq!(server.set_peers(list), Err(PeersError::AlreadySet));
+    assert_eq!(server.set_peers(list), Err(ClientError::HasPeers));
 
     nodes.servers.clear();
     let other_node = init_if_empty(two, &data);

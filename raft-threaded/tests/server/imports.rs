@@ -13,7 +13,7 @@ use raft_core::replica::{
 };
 use raft_core::{Bytes, ClusterId, EntryId, GroupId, Index, NodeId, RestoreError, Span, Term};
 use raft_threaded::{
-    Force, Host, HostError, HostOptions, ImportError, ImportOptions, Imported, InitialMember,
+    AdminError, Force, Host, HostOptions, ImportError, ImportOptions, Imported, InitialMember,
     Joiner, MemberRole, Server, StartError, import, init, init_host, init_joiner, restore_backup,
 };
 
@@ -480,7 +480,7 @@ fn a_host_imports_a_group_and_creates_none_beside_existing_data() {
     drop(host);
 
     let host = start();
-    let occupied = HostError::Groups(GroupsError::Occupied(GROUP));
+    let occupied = AdminError::Group(GroupsError::Occupied(GROUP));
     assert_eq!(import(&host), Err(occupied));
     assert_eq!(read(&host), 1_001);
 }

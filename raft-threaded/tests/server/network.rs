@@ -4,9 +4,9 @@ use std::sync::atomic::Ordering;
 use std::thread;
 
 use raft_core::replica::{RequestError, Serde};
-use raft_core::{ChangeRefusal, HaltReason, NodeId, Options, Rejection, Span};
+use raft_core::{ChangeRefusal, DiskHealth, HaltReason, NodeId, Options, Rejection, Span};
 use raft_threaded::{
-    ClientError, Force, Joiner, JoinerError, MemberRole, MemoryDisk, Network, NetworkOptions,
+    ClientError, Force, Joiner, MemberRole, MemoryDisk, Network, NetworkOptions, ProbeError,
     Server, StartError, StopError,
 };
 
@@ -115,7 +115,7 @@ fn a_node_attached_by_its_address_receives_all_data() {
     let nobody = client.attach(vec![joiner.clone()]);
     let silent = matches!(
         &nobody,
-        Err(ClientError::Joiner(JoinerError::Silent {
+        Err(ClientError::Probe(ProbeError::Silent {
             node: NodeId(3),
             ..
         }))
@@ -292,7 +292,7 @@ fn a_snapshot_that_did_not_fit_is_taken_as_soon_as_there_is_space() {
         eventually("a failed snapshot", || {
             drop([(); 50].map(|()| writer.propose(Serde(0))));
             let status = server.status()?;
-            (status.disk == "full" || !is_log_full).then_some(status.snapshot_failure?)
+            (status.disk == DiskHealth::Full || !is_log_full).then_some(status.snapshot_failure?)
         });
         disk.full.store(false, Ordering::SeqCst);
         eventually("a snapshot", || {
@@ -378,7 +378,7 @@ fn writes_are_refused_while_a_majority_has_full_disks() {
     let named = format!("node {} has a full disk", THREE[second]);
     eventually(&named, || {
         let mut found = servers.iter().filter_map(Server::status);
-        let status = found.find(|status| status.disk == "healthy")?;
+        let status = found.find(|status| status.disk == DiskHealth::Healthy)?;
         let why = status.no_leader.or(status.writes_fail)?;
         why.contains(&named).then_some(())
     });
@@ -411,7 +411,7 @@ fn a_node_without_space_for_the_snapshot_is_not_attached() {
     let refusal = Rejection::Change(ChangeRefusal::NotCaughtUp(node));
     let refused = Err(ClientError::Request(RequestError::Rejected(refusal)));
     assert_eq!(first.client().attach(vec![joiner.clone()]), refused);
-    assert_eq!(second.status().unwrap().disk, "full");
+    assert_eq!(second.status().unwrap().disk, DiskHealth::Full);
     disk.full.store(false, Ordering::SeqCst);
     eventually("the node to be attached", || {
         first.client().attach(vec![joiner.clone()]).ok()

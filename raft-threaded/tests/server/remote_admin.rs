@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use raft_core::record::Archive;
 use raft_core::replica::Described;
-use raft_core::{MemberChange, MembershipChange, NodeId};
+use raft_core::{MemberChange, MembershipChange, NodeId, RoleKind};
 use raft_threaded::{
-    BackupError, ClientPort, Network, Password, RemoteAdmin, RemoteError, load_backup,
+    ClientPort, MemberKind, Network, Password, RemoteAdmin, RemoteError, StorageError, load_backup,
 };
 
 use crate::ledgers::Ledgers;
@@ -78,7 +78,7 @@ fn a_cluster_is_created_and_changed_from_another_process() {
         admin
             .status(NodeId(12))
             .ok()
-            .filter(|status| status.role == "leader")
+            .filter(|status| status.role == RoleKind::Leader)
     });
     assert_eq!((status.id, status.leader), (NodeId(12), Some(NodeId(12))));
     assert!(
@@ -92,8 +92,8 @@ fn a_cluster_is_created_and_changed_from_another_process() {
         .change_membership(MembershipChange::new([demote]))
         .unwrap();
     admin.detach(&[first]).unwrap();
-    let expected = [(12, "voter"), (13, "learner")]
-        .map(|(id, role)| (id, role.to_string(), cluster.addresses.get(&id).cloned()));
+    let expected = [(12, MemberKind::Voter), (13, MemberKind::Learner)]
+        .map(|(id, role)| (id, role, cluster.addresses.get(&id).cloned()));
     eventually("the remaining members", || {
         let members = admin.members().unwrap().into_iter();
         members
@@ -148,7 +148,7 @@ fn a_backup_has_all_acknowledged_writes_unless_it_may_be_stale() {
     assert!(
         matches!(
             refused,
-            Err(BackupError::Remote(RemoteError::NotDone { .. }))
+            Err(StorageError::Remote(RemoteError::NotDone { .. }))
         ),
         "{refused:?}"
     );
@@ -158,7 +158,7 @@ fn a_backup_has_all_acknowledged_writes_unless_it_may_be_stale() {
     assert_eq!(numbers_in("second"), [1]);
     let exists = admin.backup(NodeId(2), &folder.path().join("first"));
     assert!(
-        matches!(exists, Err(BackupError::File { .. })),
+        matches!(exists, Err(StorageError::File { .. })),
         "{exists:?}"
     );
 }

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use raft_core::{NodeId, PeerListError};
-use raft_threaded::{PeersError, Server, ServerOptions, StartError};
+use raft_threaded::{ClientError, Server, ServerOptions, StartError};
 
 use crate::support::{Counter, eventually, free_port, kill, server_options};
 
@@ -61,7 +61,7 @@ fn a_start_with_a_wrong_list_or_folder_creates_nothing() {
     let start = |data: &Path, node| Server::start(options(data, node, &peers), Counter::default());
     let data = folder.path().join("node");
     let unlisted = start(&data, 3).unwrap_err();
-    let missing = PeersError::List(PeerListError::OwnNodeMissing(NodeId(3)));
+    let missing = ClientError::PeerList(PeerListError::OwnNodeMissing(NodeId(3)));
     assert!(matches!(unlisted, StartError::Peers(error) if error == missing));
     let unmounted = start(&folder.path().join("volume/node"), 1).unwrap_err();
     assert!(

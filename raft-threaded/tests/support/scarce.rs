@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use raft_core::replica::Serde;
 use raft_core::wal::{Disk, DiskError};
-use raft_core::{NodeId, Span};
+use raft_core::{DiskHealth, NodeId, Span};
 use raft_threaded::{MemoryDisk, MemoryFile, Network, Server};
 
 use super::{Counter, LONG_ELECTION_TIMEOUT, add, elect, eventually, leader, network_options};
@@ -36,7 +36,7 @@ impl Scarce {
                 queue.submit(token, Serde(0)).unwrap();
             }
             while queue.wait().is_some() {}
-            (server.status()?.disk == "full").then_some(())
+            (server.status()?.disk == DiskHealth::Full).then_some(())
         });
     }
 }

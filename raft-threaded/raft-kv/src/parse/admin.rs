@@ -200,7 +200,7 @@ pub(crate) fn members(status: &ServerStatus) -> Reply {
         let matched = member.match_index;
         Reply::fields([
             ("id", Reply::number(member.id)),
-            ("role", Reply::text(member.role)),
+            ("role", Reply::text(member.role.to_string())),
             ("store", Reply::text(member.store.clone())),
             ("address", address.map_or(Reply::Null, Reply::text)),
             ("match_index", matched.map_or(Reply::Null, Reply::number)),

@@ -2,6 +2,7 @@
 
 use mio::{Registry, Token};
 use raft_core::{Span, Time};
+use raft_threaded::Standing;
 use raft_threaded::net::Listener;
 use tracing::warn;
 
@@ -47,7 +48,7 @@ impl Listening {
     pub(super) fn end_wait_for_leader(&mut self, now: Time, status: GetStatus<'_>) {
         let can_serve = || {
             let status = status();
-            status.leader.is_some() || status.standing != "member"
+            status.leader.is_some() || status.standing != Standing::Member
         };
         let is_over = |until| now >= until || can_serve();
         if self.leader_wait_until.is_some_and(is_over) {

@@ -134,8 +134,9 @@ pub(super) fn refusal(error: &ClientError) -> String {
         | ClientError::Address { .. }
         | ClientError::NoAddress { .. }
         | ClientError::NoMajorityLeft { .. }
-        | ClientError::Joiner(_)
-        | ClientError::Move(_)
+        | ClientError::Probe(_)
+        | ClientError::PeerList(_)
+        | ClientError::HasPeers
         | ClientError::Snapshot(_)
         | ClientError::Panicked(_)
         | ClientError::WouldDeadlock { .. }
@@ -196,20 +197,21 @@ mod tests {
 
     use super::*;
     use crate::parse::admin_words::entry_id;
-    use raft_threaded::MoveError;
+    use raft_threaded::ProbeError;
 
     #[test]
     fn force_is_offered_only_if_the_node_is_silent() {
         let node = NodeId(3);
         let address = "db7:7103".to_string();
-        let said = |error: MoveError| refusal(&error.into());
-        let silent = said(MoveError::Silent {
+        let said = |error: ProbeError| refusal(&error.into());
+        let silent = said(ProbeError::Silent {
             node,
             address: address.clone(),
             error: String::new(),
+            is_member: true,
         });
         assert!(silent.ends_with("(FORCE)"), "{silent}");
-        let other = said(MoveError::OtherNode {
+        let other = said(ProbeError::OtherNode {
             node,
             address,
             found: NodeId(2),

@@ -8,7 +8,7 @@ use crate::support::{
     set, shown, sum, times_out,
 };
 use raft_core::NodeId;
-use raft_threaded::{BackupError, InitialMember, Server, ServerOptions, init, restore_backup};
+use raft_threaded::{InitialMember, Server, ServerOptions, StorageError, init, restore_backup};
 
 #[test]
 fn a_new_cluster_from_a_backup_has_every_earlier_write() {
@@ -162,7 +162,7 @@ fn an_embedding_program_can_back_up_and_restore_its_state() {
     add(&client, 1);
     assert!(matches!(
         client.backup(&file),
-        Err(BackupError::File { .. })
+        Err(StorageError::File { .. })
     ));
 
     let bytes = std::fs::read(&file).unwrap();
@@ -171,7 +171,7 @@ fn an_embedding_program_can_back_up_and_restore_its_state() {
     let node = (NodeId(4), "127.0.0.1:7104");
     let refused = restore_backup(&damaged, node, &new);
     assert!(
-        matches!(refused, Err(BackupError::Snapshot(_))),
+        matches!(refused, Err(StorageError::Snapshot(_))),
         "{refused:?}"
     );
     std::fs::write(&damaged, "This is a letter, and was never a backup.").unwrap();

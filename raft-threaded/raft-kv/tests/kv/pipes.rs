@@ -9,7 +9,7 @@ use std::process::Command;
 use bytes::Bytes;
 use raft_core::record::Archive;
 use raft_core::wal::Chunk;
-use raft_threaded::{BackupError, stream_backup};
+use raft_threaded::{StorageError, stream_backup};
 
 use crate::sizes::sized;
 use crate::support::{
@@ -129,7 +129,7 @@ fn a_damaged_snapshot_does_not_reach_a_stream_whole() {
         let bytes = Bytes::from(saved.clone());
         Ok(Chunk { total, bytes })
     });
-    assert!(matches!(result, Err(BackupError::Snapshot(_))) && stream.is_empty());
+    assert!(matches!(result, Err(StorageError::Snapshot(_))) && stream.is_empty());
 }
 
 #[test]

@@ -125,7 +125,7 @@ pub(crate) fn replicas(hosts: &Connection, group: GroupId) -> Result<Outcome, Fa
         };
         replicas.push(json!({
             "host": host,
-            "role": status.role,
+            "role": status.role.as_str(),
             "term": status.term,
             "last_term": status.last_term,
             "last_index": status.last_index,
@@ -133,7 +133,7 @@ pub(crate) fn replicas(hosts: &Connection, group: GroupId) -> Result<Outcome, Fa
         }));
         rows.push([
             host.to_string(),
-            status.role,
+            status.role.to_string(),
             status.term.to_string(),
             status.last_term.to_string(),
             status.last_index.to_string(),

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use raft_core::{EntryId, MemberChange, MembershipChange, NodeId};
 use raft_threaded::{
-    Force, Joiner, MemberRole, RemoteAdmin, RemoteError, RemoteMember, RemoteStatus,
+    Force, Joiner, MemberKind, MemberRole, RemoteAdmin, RemoteError, RemoteMember, RemoteStatus,
 };
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -118,13 +118,13 @@ fn members(members: &[RemoteMember]) -> Outcome {
     let mut items = Vec::new();
     for member in members {
         let role = if member.leader {
-            "leader"
+            "leader".to_string()
         } else {
-            &member.role
+            member.role.to_string()
         };
         rows.push([
             member.id.to_string(),
-            role.to_string(),
+            role,
             joined(&member.address),
             joined(&member.client_address),
         ]);
@@ -177,7 +177,7 @@ fn status(admin: &RemoteAdmin, chosen: &[NodeId]) -> Result<Outcome, Failure> {
         rows.push([
             answer.status.id.to_string(),
             answer.details.version,
-            answer.status.role,
+            answer.status.role.to_string(),
             answer.status.term.to_string(),
             answer.status.applied_index.to_string(),
             Vec::from_iter(troubles.map(|trouble| trouble.text)).join("; "),
@@ -230,7 +230,11 @@ fn check(admin: &RemoteAdmin) -> Result<Outcome, Failure> {
                 problems.push("the nodes differ in their leader or their members".to_string());
             }
             let members = first.status.members.iter();
-            if members.filter(|member| member.role == "voter").count() < 3 {
+            if members
+                .filter(|member| member.role == MemberKind::Voter)
+                .count()
+                < 3
+            {
                 warnings.push("fewer than three voters tolerate no failure".to_string());
             }
         }

@@ -34,7 +34,7 @@ use tracing::warn;
 use self::certificates::{earliest_end, fingerprint, roots_of, start_of};
 use self::pem::{read_certificates, read_key};
 pub(crate) use self::secret::SecretKey;
-pub use self::secret::{Secret, SecretError, SecretRound};
+pub use self::secret::{Secret, SecretRound};
 pub(crate) use self::session::TlsSession;
 use self::session::{PeerRefusal, explain, explain_at_port, explain_to_client, plain_name};
 use crate::error::StartError;

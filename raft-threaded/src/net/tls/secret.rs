@@ -6,7 +6,7 @@
 //! Invariant: a stranger sees the public key, and neither sends nor receives any data.
 
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::str::FromStr;
 use std::sync::Arc;
 use std::{fmt, io};
@@ -25,6 +25,7 @@ use rustls::{
 
 use super::provider;
 use super::session::TlsSession;
+use crate::error::credentials::CredentialError;
 use crate::text::{read_text, trimmed};
 
 const SECRET_BYTES: usize = 32;
@@ -68,38 +69,16 @@ pub enum SecretRound {
     Require,
 }
 
-/// Reasons why a file or a text provides no [`Secret`].
-#[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum SecretError {
-    /// The file cannot be read, or has no secret. The latter is [`io::ErrorKind::InvalidData`].
-    #[error("cannot read the secret in {file}: {error}", file = file.display())]
-    Unreadable {
-        /// The file.
-        file: PathBuf,
-        /// The error of the operating system, or the cause.
-        error: io::Error,
-    },
-    /// The text is not 32 random bytes in hexadecimal.
-    #[error(
-        "expected 64 random hexadecimal digits, found {found}; `raft-kv secret FILE` or \
-         `openssl rand -hex 32` creates a secret"
-    )]
-    Invalid {
-        /// A description that does not reveal the text.
-        found: String,
-    },
-}
-
 impl Secret {
     /// Reads a secret from a text file. Later changes of the file have no effect.
     ///
     /// # Errors
     ///
     /// If the file cannot be read, or has anything but 64 random hexadecimal digits.
-    pub fn from_file(file: impl AsRef<Path>) -> Result<Self, SecretError> {
+    pub fn from_file(file: impl AsRef<Path>) -> Result<Self, CredentialError> {
         let file = file.as_ref();
-        let unreadable = |error| SecretError::Unreadable {
+        let unreadable = |error| CredentialError::Unreadable {
+            what: "secret",
             file: file.to_path_buf(),
             error,
         };
@@ -129,11 +108,11 @@ impl Secret {
 }
 
 impl FromStr for Secret {
-    type Err = SecretError;
+    type Err = CredentialError;
 
-    fn from_str(text: &str) -> Result<Self, SecretError> {
+    fn from_str(text: &str) -> Result<Self, CredentialError> {
         let text = trimmed(text);
-        let bytes = decode(text).map_err(|found| SecretError::Invalid { found })?;
+        let bytes = decode(text).map_err(|found| CredentialError::InvalidSecret { found })?;
         let key = SecretKey::new(text, &bytes);
         let key = key.unwrap_or_else(|error| unreachable!("any 32 bytes are a key: {error}"));
         Ok(Self {

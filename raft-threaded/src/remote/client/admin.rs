@@ -12,17 +12,21 @@ use std::time::Duration;
 use raft_core::remote::{self, AdminRequest, Backup, MemberList, Reply, Task, TaskError};
 use raft_core::replica::Position;
 use raft_core::wal::Chunk;
-use raft_core::{Bytes, ClusterId, EntryId, Index, MemberChange, MembershipChange, NodeId, Term};
+use raft_core::{
+    Bytes, ClusterId, EntryId, Index, MemberChange, MembershipChange, NodeId, RoleKind, Term,
+};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 use super::RemoteClient;
 use crate::error::remote::RemoteError;
+use crate::error::storage::StorageError;
 use crate::membership::{Force, Joiner, MemberRole, Move};
 use crate::os::clock::{self, after};
 use crate::remote::options::RemoteOptions;
-use crate::storage::folder::backup::{BackupError, save_backup, save_export};
-use crate::storage::folder::recordings::{RecordError, save_recording};
+use crate::status::kinds::{MemberKind, read_role};
+use crate::storage::folder::backup::{save_backup, save_export};
+use crate::storage::folder::recordings::save_recording;
 
 /// The status of a node in another process. The fields are those of [`ServerStatus`](crate::ServerStatus).
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
@@ -30,8 +34,9 @@ use crate::storage::folder::recordings::{RecordError, save_recording};
 pub struct RemoteStatus {
     /// The node's id.
     pub id: NodeId,
-    /// `follower`, `pre-candidate`, `candidate` or `leader`.
-    pub role: String,
+    /// Its role in elections.
+    #[serde(deserialize_with = "read_role")]
+    pub role: RoleKind,
     /// The node's current term.
     pub term: Term,
     /// The leader of that term, if the node knows it.
@@ -55,8 +60,8 @@ pub struct RemoteStatus {
 pub struct RemoteMember {
     /// The member's id.
     pub id: NodeId,
-    /// `voter`, `learner`, or `outgoing` for a voter that is being removed or demoted.
-    pub role: String,
+    /// Whether it votes.
+    pub role: MemberKind,
     /// Whether the member is the leader.
     pub leader: bool,
     /// Its address for peers, if the configuration has one.
@@ -181,7 +186,7 @@ impl RemoteAdmin {
     /// Writes a backup of a node's state to a new file on this machine, and returns the last entry in it. It has all writes
     /// that were acknowledged before the call, so it needs a leader. If the node restarts, the call waits until it has caught
     /// up again. It fails if another cluster answers in its place.
-    pub fn backup(&self, node: NodeId, to: &Path) -> Result<EntryId, BackupError> {
+    pub fn backup(&self, node: NodeId, to: &Path) -> Result<EntryId, StorageError> {
         let until = after(self.client.timeout);
         let task = Task::position().only_in(self.cluster);
         let position: Position = self.client.wait(task, |mut reply| reply.take_value())?;
@@ -194,13 +199,13 @@ impl RemoteAdmin {
     }
 
     /// Writes a backup of what a node has applied, even without a leader. Acknowledged writes may be missing.
-    pub fn backup_stale(&self, node: NodeId, to: &Path) -> Result<EntryId, BackupError> {
+    pub fn backup_stale(&self, node: NodeId, to: &Path) -> Result<EntryId, StorageError> {
         let snapshot = self.order_value(Some(node), AdminRequest::Snapshot);
         self.download(node, snapshot, None, to)
     }
 
     /// Saves the recording of a node to a new file on this machine, as [`Server::record`](crate::Server::record).
-    pub fn record(&self, node: NodeId, to: &Path) -> Result<(), RecordError> {
+    pub fn record(&self, node: NodeId, to: &Path) -> Result<(), StorageError> {
         let fetch = |attachment| self.order::<()>(Some(node), AdminRequest::Record(attachment));
         let mut pieces = Vec::new();
         let recording = fetch(None)?.bytes;
@@ -239,11 +244,11 @@ impl RemoteAdmin {
         snapshot: Result<EntryId, RemoteError>,
         least: Option<Position>,
         to: &Path,
-    ) -> Result<EntryId, BackupError> {
+    ) -> Result<EntryId, StorageError> {
         let cluster = least.map_or(self.cluster, |position| position.cluster);
         let least = least.map_or(Index(0), |position| position.index);
         let has_read_chunk = Cell::new(false);
-        let read = |id, offset| -> Result<Chunk, BackupError> {
+        let read = |id, offset| -> Result<Chunk, StorageError> {
             let task =
                 Task::order(Some(node), AdminRequest::ReadSnapshot(id, offset)).only_in(cluster);
             let reply = self.client.wait(task, split)?;
@@ -256,18 +261,18 @@ impl RemoteAdmin {
 
         let copied = match snapshot {
             Ok(id) => save_backup(to, |offset| read(id, offset)).map(|()| id),
-            Err(error) => Err(BackupError::from(error)),
+            Err(error) => Err(StorageError::from(error)),
         };
         // A node without space takes no snapshot, or removes it during the copy. Refusals have only a text, so any of them leads to
         // the export.
-        let Err(BackupError::Remote(refusal @ RemoteError::Refused(_))) = copied else {
+        let Err(StorageError::Remote(refusal @ RemoteError::Refused(_))) = copied else {
             return copied;
         };
 
         has_read_chunk.set(false);
         match save_export(to, least, read) {
             // A release without exports refuses the first chunk. The refusal of the snapshot then says more.
-            Err(BackupError::Remote(RemoteError::Refused(_))) if !has_read_chunk.get() => {
+            Err(StorageError::Remote(RemoteError::Refused(_))) if !has_read_chunk.get() => {
                 Err(refusal.into())
             }
             saved => saved,

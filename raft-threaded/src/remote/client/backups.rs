@@ -16,6 +16,7 @@ use std::fs::{self, DirEntry, File};
 use std::path::{Path, PathBuf};
 use std::{io, thread};
 
+use crate::error::admin::AdminError;
 use crate::error::remote::RemoteError;
 use raft_core::collections::{IdMap, set_of, sort, sort_by_key};
 use raft_core::groups::{GroupHosts, GroupInfo, Procedure, ProcedureError, Report};
@@ -27,8 +28,6 @@ use super::admin::RemoteAdmin;
 use super::hosts::RemoteHosts;
 use super::jobs::{Upload, after_effects, unexpected};
 use crate::error::ClientError;
-use crate::error::admin::AdminError;
-use crate::error::host::HostError;
 use crate::host::admin::{Operator, require_complete};
 use crate::os::random::random;
 use crate::remote::jobs::{Job, Outcome};
@@ -762,7 +761,7 @@ fn file_of(folder: &Path, group: GroupId) -> PathBuf {
 }
 
 /// Returns random bits from the operating system.
-fn draw() -> Result<u128, HostError> {
+fn draw() -> Result<u128, AdminError> {
     Ok(random().map_err(|_| ClientError::NoRandomness)?)
 }
 

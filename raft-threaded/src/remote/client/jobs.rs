@@ -19,7 +19,6 @@ use raft_core::{GroupId, NodeId};
 use super::RemoteClient;
 use crate::error::ClientError;
 use crate::error::admin::AdminError;
-use crate::error::host::HostError;
 use crate::error::remote::RemoteError;
 use crate::host::admin::Operator;
 use crate::os::clock;
@@ -205,7 +204,7 @@ impl JobClient {
 }
 
 /// Returns the first request for a job, with a new ticket.
-fn announcement(job: &Job) -> Result<Request, HostError> {
+fn announcement(job: &Job) -> Result<Request, AdminError> {
     Ok(Request {
         ticket: random().map_err(|_| ClientError::NoRandomness)?,
         job: Some(job.clone()),

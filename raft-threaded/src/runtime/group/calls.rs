@@ -15,7 +15,6 @@ use super::requests::discard;
 use super::retries::Repeatable;
 use super::{Group, SendMachine};
 use crate::error::ClientError;
-use crate::error::peers::PeersError;
 use crate::runtime::front::Front;
 use crate::runtime::leadership::Subscriber;
 use crate::runtime::main_loop::io::Io;
@@ -76,7 +75,7 @@ impl<S: StateMachine> Call<S> {
 /// A call about other nodes.
 pub(crate) enum PeersCall {
     /// Use this list from now on.
-    Begin(PeerList, Completion<Result<(), PeersError>>),
+    Begin(PeerList, Completion<Result<(), ClientError>>),
     /// Continue with the answer to the question with this id.
     Answered(u64, Box<Result<Reported, AskError>>),
 }

@@ -18,7 +18,7 @@ use super::Replicas;
 use super::snapshots::SnapshotQueue;
 use crate::address::InvalidAddress;
 use crate::error::ClientError;
-use crate::error::host::HostError;
+use crate::error::admin::AdminError;
 use crate::mutex::lock;
 use crate::runtime::front::NoFront;
 use crate::runtime::group::calls::{Call, CallOutlet};
@@ -466,13 +466,13 @@ fn fail_order<S: StateMachine>(call: Call<S>, error: ClientError) {
 }
 
 /// Answers a reset with the result of the deletion that it has caused, in the terms of a server.
-fn end_reset<R>(waiter: Waiter<R>, node: NodeId, deletion: Result<(), HostError>) {
+fn end_reset<R>(waiter: Waiter<R>, node: NodeId, deletion: Result<(), AdminError>) {
     let Waiter::Admin(client) = waiter else {
         return;
     };
     let answer = match deletion {
         Ok(()) => Ok(AdminOutcome::Node(Outcome::Emptied)),
-        Err(HostError::Groups(GroupsError::StillAMember(_))) => {
+        Err(AdminError::Group(GroupsError::StillAMember(_))) => {
             Err(ClientError::StillAMember { node })
         }
         // The replica of this client is gone already.

@@ -66,7 +66,7 @@ use self::snapshot_checks::SnapshotChecks;
 pub(crate) use self::stores::Setup;
 use self::stores::{Deletion, NotCreated, Opening};
 use crate::error::StopError;
-use crate::error::host::HostError;
+use crate::error::admin::AdminError;
 use crate::runtime::group::calls::Addressed;
 use crate::runtime::group::requests::discard;
 use crate::runtime::group::{CALLS, SendMachine};
@@ -94,7 +94,7 @@ const NO_SPACE: &str = "the disk is full, or the log has reached `log_bytes_max`
 pub(crate) type Step<S> = Box<dyn FnOnce(&mut Replicas<S>, &mut Io) + Send>;
 
 /// The receiver of the result of a request to the host.
-pub(crate) type Callback = Box<dyn FnOnce(Result<(), HostError>) + Send>;
+pub(crate) type Callback = Box<dyn FnOnce(Result<(), AdminError>) + Send>;
 
 /// The replicas that clients can get, for other threads.
 pub(crate) type Directory = Arc<Mutex<BTreeMap<GroupId, Listed>>>;
@@ -168,7 +168,7 @@ impl HostRequests {
     }
 
     /// Passes the result of a request to its callback, unless the request has ended before.
-    fn finish(&mut self, request: RequestId, result: Result<(), HostError>) {
+    fn finish(&mut self, request: RequestId, result: Result<(), AdminError>) {
         if let Some(done) = self.callbacks.remove(&request) {
             done(result);
         }

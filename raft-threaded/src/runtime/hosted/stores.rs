@@ -28,7 +28,8 @@ use raft_core::{
 use super::call_budget::CallDebt;
 use super::held_context::HeldContext;
 use super::{Callback, DeletionHook, Entry, Listed, Replicas, Step};
-use crate::error::host::HostError;
+use crate::error::admin::AdminError;
+use crate::error::storage::StorageError;
 use crate::membership::Force;
 use crate::mutex::lock;
 use crate::os::clock;
@@ -39,7 +40,6 @@ use crate::runtime::group::{SendMachine, id_of};
 use crate::runtime::main_loop::io::Io;
 use crate::runtime::request::RequestIds;
 use crate::storage::disk::file::FileDisk;
-use crate::storage::folder::backup::BackupError;
 use crate::storage::folder::import::ImportError;
 use crate::storage::folder::snapshot_folders::SnapshotFolder;
 use crate::storage::usage::Changes;
@@ -98,8 +98,8 @@ pub(crate) enum NotCreated {
     Failed(String),
 }
 
-impl From<BackupError> for NotCreated {
-    fn from(error: BackupError) -> Self {
+impl From<StorageError> for NotCreated {
+    fn from(error: StorageError) -> Self {
         if error.is_disk_full() {
             Self::DiskFull
         } else {
@@ -322,7 +322,7 @@ impl<S: SendMachine> Replicas<S> {
             // After a crash before the log has the store, the mark lets the next start remove the snapshot.
             folder
                 .mark()
-                .map_err(|error| BackupError::Snapshot(error.into()))?;
+                .map_err(|error| StorageError::Snapshot(error.into()))?;
             fill(folder.disk().in_steps())
         });
     }
@@ -481,7 +481,7 @@ impl<S: SendMachine> Replicas<S> {
                 if let Some(opening) = replicas.opening.remove(&group)
                     && let Some(done) = opening.done
                 {
-                    done(Err(HostError::Store { group, cause }));
+                    done(Err(AdminError::Store { group, cause }));
                 }
             })
         });
@@ -495,7 +495,7 @@ impl<S: SendMachine> Replicas<S> {
             .get(&id.group)
             .is_some_and(|entry| entry.id == id);
         if !is_present {
-            return done(Err(HostError::NoReplica(id.group)));
+            return done(Err(AdminError::NoReplica(id.group)));
         }
         let request = self.requests.begin(done);
         let force = force == Force::Yes;

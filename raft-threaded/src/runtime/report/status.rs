@@ -22,6 +22,7 @@ use crate::os::clock;
 use crate::runtime::front::FrontStatus;
 use crate::runtime::member_state;
 use crate::runtime::resources::Measured;
+use crate::status::kinds::MemberKind;
 use crate::status::log_stats::LogStats;
 use crate::status::{
     DivergenceStatus, FormatsStatus, LeaderChangeStatus, MachineCallsStatus, MemberStatus,
@@ -207,8 +208,8 @@ impl Reporter {
         ServerStatus {
             node,
             id: status.identity.member.node.0,
-            role: status.role.as_str().to_string(),
-            standing: member_state::name(status, now),
+            role: status.role,
+            standing: member_state::standing(status, now),
             term: status.term.0,
             leader: status.leader.map(|leader| leader.node.0),
             no_leader: waiting_for.or_else(|| why_no_leader(status, &troubles)),
@@ -227,7 +228,7 @@ impl Reporter {
             durable_index: status.durable.0,
             recovering: status.recovering.map(|index| index.0),
             disk_losses: self.disk_losses,
-            disk: status.disk.as_str(),
+            disk: status.disk,
             cluster_id: status.identity.cluster.to_string(),
             store_id: status.identity.member.store.to_string(),
             boot: status.boot.0,
@@ -345,7 +346,7 @@ fn replication(status: &Status<'_>) -> VecMap<Member, ReplicationStatus> {
                 ProgressState::Snapshot => "snapshot",
             },
             silent_ms: (now - contact).0 / 1_000_000,
-            disk: disk.as_str(),
+            disk,
         };
         (member, replication)
     });
@@ -365,11 +366,11 @@ fn members(status: &Status<'_>, troubles: &VecMap<Member, String>, now: Time) ->
     matched.insert(status.identity.member, status.durable.0);
     let members = configuration.members().into_iter().map(|member| {
         let role = if configuration.voters.contains(&member) {
-            "voter"
+            MemberKind::Voter
         } else if configuration.outgoing.contains(&member) {
-            "outgoing"
+            MemberKind::Outgoing
         } else {
-            "learner"
+            MemberKind::Learner
         };
         MemberStatus {
             id: member.node.0,

@@ -9,7 +9,7 @@ use raft_core::{PeerList, Time};
 use tracing::info;
 
 use super::Single;
-use crate::error::peers::PeersError;
+use crate::error::ClientError;
 use crate::runtime::front::Front;
 use crate::runtime::group::SendMachine;
 use crate::runtime::group::admin::draw;
@@ -114,16 +114,13 @@ impl<S: SendMachine, F: Front<S>> Single<S, F> {
         }
     }
 
-    fn set_peers(&mut self, io: &Io, mut list: PeerList) -> Result<(), PeersError> {
+    fn set_peers(&mut self, io: &Io, mut list: PeerList) -> Result<(), ClientError> {
         if self.engine.formation().is_some() {
-            return Err(PeersError::AlreadySet);
+            return Err(ClientError::HasPeers);
         }
         for address in list.addresses_mut() {
             let parsed = io.transport.parse_address(address);
-            *address = parsed.map_err(|error| PeersError::Address {
-                address: address.clone(),
-                error,
-            })?;
+            *address = parsed.map_err(|error| ClientError::address(address, error))?;
         }
         self.state.takes_writes = false;
         self.engine.set_peers(io.now, list)?;

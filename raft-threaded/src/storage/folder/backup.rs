@@ -7,14 +7,14 @@
 use std::ffi::OsStr;
 use std::fs::File;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use raft_core::replica::{Image, ImageError, ReplicaImage, Sink, Source};
 use raft_core::wal::{self, Chunk, Disk, DiskError, SnapshotError, SnapshotStore, Wal, WalOptions};
 use raft_core::{ClusterId, EntryId, Identity, Index, NodeId, Restored, Span};
 
 use crate::address::parse_member_address;
-use crate::error::remote::RemoteError;
+use crate::error::storage::StorageError;
 use crate::error::{ClientError, StartError};
 use crate::os::clock::since_1970;
 use crate::os::random::random;
@@ -28,59 +28,12 @@ use crate::storage::folder::target::Target;
 use crate::storage::identity::{identity_in, new_member};
 use crate::text;
 
-/// Reasons why a backup was not written or not restored.
-#[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum BackupError {
-    /// The node took no snapshot or stopped, or the address for a new one is invalid.
-    #[error(transparent)]
-    Node(#[from] ClientError),
-    /// The node in another process refused, or did not answer.
-    #[error(transparent)]
-    Remote(#[from] RemoteError),
-    /// The snapshot cannot be read, or is damaged.
-    #[error(transparent)]
-    Snapshot(#[from] SnapshotError),
-    /// The file of the backup exists, or cannot be written.
-    #[error("{}: {error}", file.display())]
-    File {
-        /// The file.
-        file: PathBuf,
-        /// The error of the file system.
-        error: io::Error,
-    },
-    /// The folder of the backup, or the new data folder, cannot be used.
-    #[error(transparent)]
-    Folder(#[from] StartError),
-    /// The node restarted during the call, and has not caught up again.
-    #[error("the backup ends with entry {found}, expected entry {expected}: try again")]
-    Behind {
-        /// The last entry that was committed before the call.
-        expected: Index,
-        /// The last entry that the node had applied.
-        found: Index,
-    },
-    /// The stream for the backup cannot be written. It may have received a part.
-    #[error("cannot write the backup: {0}")]
-    Stream(io::Error),
-}
-
-impl BackupError {
-    /// Returns whether a restore has failed because the disk of the new store is full.
-    pub(crate) const fn is_disk_full(&self) -> bool {
-        matches!(
-            self,
-            Self::Snapshot(SnapshotError::Full { .. }) | Self::Folder(StartError::NoRoom { .. })
-        )
-    }
-}
-
 /// Writes a backup from the parts of a snapshot, which `read` returns by their offset.
 ///
 /// # Errors
 ///
-/// The error of `read`, [`BackupError::File`] if the file exists or cannot be written, or the damage that was found.
-pub fn save_backup<E: From<BackupError>>(
+/// The error of `read`, [`StorageError::File`] if the file exists or cannot be written, or the damage that was found.
+pub fn save_backup<E: From<StorageError>>(
     to: &Path,
     read: impl FnMut(u64) -> Result<Chunk, E>,
 ) -> Result<(), E> {
@@ -92,8 +45,8 @@ pub fn save_backup<E: From<BackupError>>(
 ///
 /// # Errors
 ///
-/// As [`save_backup`]. [`BackupError::Behind`] if the backup lacks the entry at `least`.
-pub fn save_export<E: From<BackupError>>(
+/// As [`save_backup`]. [`StorageError::Behind`] if the backup lacks the entry at `least`.
+pub fn save_export<E: From<StorageError>>(
     to: &Path,
     least: Index,
     mut read: impl FnMut(EntryId, u64) -> Result<Chunk, E>,
@@ -102,17 +55,17 @@ pub fn save_export<E: From<BackupError>>(
     save(to, least, |offset| read(id, offset))
 }
 
-pub(super) fn new_export_id() -> Result<EntryId, BackupError> {
+pub(super) fn new_export_id() -> Result<EntryId, StorageError> {
     let number = random().map_err(StartError::from)?;
     Ok(export_id(u64::try_from(number >> 64).unwrap_or(0)))
 }
 
-fn save<E: From<BackupError>>(
+fn save<E: From<StorageError>>(
     to: &Path,
     least: Index,
     mut read: impl FnMut(u64) -> Result<Chunk, E>,
 ) -> Result<EntryId, E> {
-    let failed = |error| BackupError::File {
+    let failed = |error| StorageError::File {
         file: to.to_path_buf(),
         error,
     };
@@ -131,19 +84,19 @@ fn save<E: From<BackupError>>(
     if last.index < least {
         let expected = least;
         let found = last.index;
-        return Err(BackupError::Behind { expected, found }.into());
+        return Err(StorageError::Behind { expected, found }.into());
     }
     file.publish().map_err(failed)?;
     Ok(last)
 }
 
-fn verify(backup: &Path) -> Result<EntryId, BackupError> {
+fn verify(backup: &Path) -> Result<EntryId, StorageError> {
     let (mut disk, name) = opened(backup)?;
     Ok(wal::verify_backup(&mut disk, &name)?.id)
 }
 
 /// Returns the folder of a backup, and its name there.
-fn opened(backup: &Path) -> Result<(FileDisk, String), BackupError> {
+fn opened(backup: &Path) -> Result<(FileDisk, String), StorageError> {
     Ok((FileDisk::unlocked(folder_of(backup))?, name_of(backup)))
 }
 
@@ -193,7 +146,7 @@ pub fn restore_backup(
     backup: &Path,
     node: (NodeId, &str),
     data: &Path,
-) -> Result<(ClusterId, EntryId), BackupError> {
+) -> Result<(ClusterId, EntryId), StorageError> {
     restore_backup_with(backup, node, data, |_, _, _| Ok(()))
 }
 
@@ -208,7 +161,7 @@ pub fn restore_backup_with(
     (node, address): (NodeId, &str),
     data: &Path,
     rewrite: impl FnMut(Span, &mut dyn Source, &mut dyn Sink) -> Result<(), ImageError>,
-) -> Result<(ClusterId, EntryId), BackupError> {
+) -> Result<(ClusterId, EntryId), StorageError> {
     let mut target = Target::claim(data)?;
     let address =
         parse_member_address(address).map_err(|error| ClientError::address(address, error))?;
@@ -239,7 +192,7 @@ pub(crate) fn restore_snapshot(
     identity: Identity,
     awaited_voters: u32,
     folder: FileDisk,
-) -> Result<Restored, BackupError> {
+) -> Result<Restored, StorageError> {
     let (mut disk, name) = opened(backup)?;
     let options = small_log();
     let restored = wal::restore_backup_with(
@@ -276,7 +229,7 @@ pub(super) fn into_group_store(mut folder: FileDisk) -> Result<Restored, StartEr
 /// # Errors
 ///
 /// If the backup is damaged, or has an image of another type.
-pub fn load_backup<I: Image>(backup: &Path) -> Result<(EntryId, ReplicaImage<I>), BackupError> {
+pub fn load_backup<I: Image>(backup: &Path) -> Result<(EntryId, ReplicaImage<I>), StorageError> {
     let (mut disk, name) = streamed(backup)?;
     let new = MemoryDisk::new();
     let identity = identity_in(ClusterId(1), new_member(NodeId(1))?);
@@ -303,7 +256,7 @@ pub fn load_backup<I: Image>(backup: &Path) -> Result<(EntryId, ReplicaImage<I>)
 pub fn read_backup(
     backup: &Path,
     mut read: impl FnMut(&mut dyn Source) -> Result<(), ImageError>,
-) -> Result<EntryId, BackupError> {
+) -> Result<EntryId, StorageError> {
     let (mut disk, name) = streamed(backup)?;
     let identity = identity_in(ClusterId(1), new_member(NodeId(1))?);
     // A restore that drops the image makes all checks of a real one.
@@ -328,9 +281,9 @@ pub fn read_backup(
     .map_err(|error| not_restored(backup, error))
 }
 
-fn not_restored(data: &Path, error: wal::SalvageError) -> BackupError {
+fn not_restored(data: &Path, error: wal::SalvageError) -> StorageError {
     match error {
-        wal::SalvageError::Snapshot(error) => BackupError::Snapshot(error),
+        wal::SalvageError::Snapshot(error) => StorageError::Snapshot(error),
         wal::SalvageError::Log(error) => recovery(data, error).into(),
         wal::SalvageError::Strange { .. } => unreachable!("a backup is of one cluster"),
     }

@@ -17,8 +17,8 @@ use raft_core::{NodeId, Span, Time};
 use rustix::fs::{Timespec, Timestamps, UTIME_NOW, futimens};
 
 use super::listing::{create_subfolder, files_in, next_numbered};
-use super::recordings::RecordError;
 use super::saved_recordings::{self, HISTORY};
+use crate::error::storage::StorageError;
 use crate::os::clock::since_1970;
 use crate::os::private_files;
 use crate::storage::disk::lock::{LOCK_NAME, is_in_use};
@@ -243,9 +243,9 @@ pub(crate) fn attachment(data: &Path, number: usize, ending: &Ending) -> io::Res
 /// # Errors
 ///
 /// If the folder has no such files, or one cannot be read.
-pub fn collect_history(data: &Path) -> Result<Vec<Bytes>, RecordError> {
+pub fn collect_history(data: &Path) -> Result<Vec<Bytes>, StorageError> {
     let is_running = is_in_use(data);
-    let failed = |error| RecordError::of(data, error);
+    let failed = |error| StorageError::file(data, error);
     let mut notes = ending(data, is_running);
     if !is_running && is_original(data) {
         let now = Time(Span::from(since_1970()).0);

@@ -6,14 +6,15 @@
 use std::path::Path;
 
 use raft_core::replica::{Admin, RequestError};
-use raft_core::wal::{DiskError, SnapshotError, SnapshotStore, Wal, WalOptions};
+use raft_core::wal::{SnapshotReader, SnapshotStore, Wal, WalOptions};
 use raft_core::{
     Action, ClusterId, Event, Identity, Input, MemberChange, MembershipChange, Node, Options,
-    Outcome, RequestId, RestoreError, Restored, StorageId, Time,
+    Outcome, RequestId, Restored, StorageId, Time,
 };
 
 use crate::address::parse_member_address;
 use crate::error::orders::leave_error;
+use crate::error::storage::StorageError;
 use crate::error::{ClientError, StartError};
 use crate::membership::{Force, SoloOutcome};
 use crate::os::clock::since_1970;
@@ -23,40 +24,6 @@ use crate::storage::folder::{open, open_to_read, recovery, saved_recordings};
 
 /// A node that only changes its folder sends no messages, so any seed will do.
 const OFFLINE_SEED: u128 = 0;
-
-/// Reasons why a stopped node was not changed.
-#[derive(Debug, thiserror::Error)]
-pub enum StoppedError {
-    /// The data folder cannot be used.
-    #[error(transparent)]
-    Folder(#[from] StartError),
-    /// The log could not be written.
-    #[error("the log could not be written: {0}; start again to see what is durable")]
-    Log(#[from] DiskError),
-    /// The snapshot cannot be read.
-    #[error("{0}; this node cannot restore its state, but another surviving node may")]
-    Snapshot(#[from] SnapshotError),
-    /// The request was refused.
-    #[error(transparent)]
-    Refused(#[from] ClientError),
-}
-
-impl StoppedError {
-    /// Returns whether the call would succeed with [`Force::Yes`].
-    #[must_use]
-    pub const fn could_be_forced(&self) -> bool {
-        match self {
-            Self::Refused(error) => error.could_be_forced(),
-            Self::Folder(_) | Self::Log(_) | Self::Snapshot(_) => false,
-        }
-    }
-}
-
-impl From<RestoreError> for StoppedError {
-    fn from(error: RestoreError) -> Self {
-        Self::Folder(error.into())
-    }
-}
 
 /// Makes a stopped node a single-node cluster with all entries in its log. `expect` is the cluster that the node must
 /// belong to, if given. Unless the node was the only voter, [`SoloOutcome::committed`] is only the last commit index that
@@ -73,7 +40,7 @@ pub fn solo_stopped(
     data: &Path,
     expect: Option<ClusterId>,
     force: Force,
-) -> Result<SoloOutcome, StoppedError> {
+) -> Result<SoloOutcome, StorageError> {
     solo_stopped_at(data, expect, force, None).map(|(alone, _)| alone)
 }
 
@@ -89,7 +56,7 @@ pub fn solo_stopped_at(
     expect: Option<ClusterId>,
     force: Force,
     address: Option<&str>,
-) -> Result<(SoloOutcome, Option<String>), StoppedError> {
+) -> Result<(SoloOutcome, Option<String>), StorageError> {
     let parse =
         |text| parse_member_address(text).map_err(|error| ClientError::address(text, error));
     let address = address.map(parse).transpose()?;
@@ -145,7 +112,7 @@ struct Stopped {
 }
 
 impl Stopped {
-    fn open(data: &Path) -> Result<Self, StoppedError> {
+    fn open(data: &Path) -> Result<Self, StorageError> {
         let disk = open(data)?;
         let (wal, restored) = recover(data, disk.clone())?;
         Ok(Self {
@@ -156,7 +123,7 @@ impl Stopped {
     }
 
     /// Carries out a request, including all writes that follow from it.
-    fn run(&mut self, request: Input) -> Result<Outcome, StoppedError> {
+    fn run(&mut self, request: Input) -> Result<Outcome, StorageError> {
         let mut outcome = None;
         let mut inputs = vec![request, Input::Tick];
         while let Some(input) = inputs.pop() {
@@ -169,7 +136,8 @@ impl Stopped {
                 } else if let Action::RestoreSnapshot { snapshot } = &action {
                     // There is no state machine to restore, but check that the snapshot is readable.
                     let id = snapshot.id;
-                    self.snapshots.read(id)?.finish()?;
+                    let read = self.snapshots.read(id).and_then(SnapshotReader::finish);
+                    read.map_err(StorageError::NoState)?;
                     inputs.push(Input::SnapshotRestored { id });
                 } else if let Action::Resolve { outcome: found, .. } = action {
                     outcome = Some(found);
@@ -181,7 +149,7 @@ impl Stopped {
 }
 
 /// Returns the error for a request that was not carried out.
-fn refused(outcome: Outcome) -> StoppedError {
+fn refused(outcome: Outcome) -> StorageError {
     let error = if let Outcome::Rejected(rejection) = outcome {
         RequestError::Rejected(rejection)
     } else {
@@ -196,7 +164,7 @@ fn refused(outcome: Outcome) -> StoppedError {
 /// # Errors
 ///
 /// If the folder is in use or unreadable, or if the node is a member according to its log and the call is not forced.
-pub fn reset_stopped(data: &Path, force: Force) -> Result<Identity, StoppedError> {
+pub fn reset_stopped(data: &Path, force: Force) -> Result<Identity, StorageError> {
     force
         .check(Admin::check_reset(&preview(data)?.status()))
         .map_err(leave_error)?;
@@ -213,7 +181,7 @@ pub fn reset_stopped(data: &Path, force: Force) -> Result<Identity, StoppedError
 }
 
 /// Returns the node of a folder without changing any file.
-fn preview(data: &Path) -> Result<Node, StoppedError> {
+fn preview(data: &Path) -> Result<Node, StorageError> {
     let restored = Wal::peek_state(&mut open_to_read(data)?, WalOptions::default());
     let restored = restored.map_err(|error| recovery(data, error))?;
     Ok(Node::new(
@@ -225,7 +193,7 @@ fn preview(data: &Path) -> Result<Node, StoppedError> {
 }
 
 /// Fails if the preview of a node rejects a request. Nothing is read or written for it.
-fn rehearse(mut node: Node, request: Input) -> Result<(), StoppedError> {
+fn rehearse(mut node: Node, request: Input) -> Result<(), StorageError> {
     let mut inputs = vec![request, Input::Tick];
     while let Some(input) = inputs.pop() {
         for action in node.step(Event { at: Time(0), input }) {

@@ -9,7 +9,8 @@ use bytes::Bytes;
 use raft_core::EntryId;
 use raft_core::wal::{self, Chunk};
 
-use super::backup::{BackupError, new_export_id};
+use super::backup::new_export_id;
+use crate::error::storage::StorageError;
 use crate::storage::disk::stream::StreamDisk;
 
 /// The name of the snapshot in errors.
@@ -34,9 +35,9 @@ struct Relay<'a, E> {
 ///
 /// # Errors
 ///
-/// The error of `read`, [`BackupError::Stream`], or the damage that was found. The stream may have
+/// The error of `read`, [`StorageError::Stream`], or the damage that was found. The stream may have
 /// received a part of the backup then, so do not use it for another attempt.
-pub fn stream_backup<E: From<BackupError>>(
+pub fn stream_backup<E: From<StorageError>>(
     to: &mut dyn Write,
     mut read: impl FnMut(u64) -> Result<Chunk, E>,
 ) -> Result<EntryId, E> {
@@ -52,12 +53,12 @@ pub fn stream_backup<E: From<BackupError>>(
     if let Some(failure) = relay.failure {
         return Err(failure);
     }
-    let last = verified.map_err(BackupError::from)?.id;
+    let last = verified.map_err(StorageError::from)?.id;
     relay
         .to
         .write_all(&relay.unwritten)
-        .map_err(BackupError::Stream)?;
-    relay.to.flush().map_err(BackupError::Stream)?;
+        .map_err(StorageError::Stream)?;
+    relay.to.flush().map_err(StorageError::Stream)?;
     Ok(last)
 }
 
@@ -66,7 +67,7 @@ pub fn stream_backup<E: From<BackupError>>(
 /// # Errors
 ///
 /// As [`stream_backup`].
-pub fn stream_export<E: From<BackupError>>(
+pub fn stream_export<E: From<StorageError>>(
     to: &mut dyn Write,
     mut read: impl FnMut(EntryId, u64) -> Result<Chunk, E>,
 ) -> Result<EntryId, E> {
@@ -74,12 +75,12 @@ pub fn stream_export<E: From<BackupError>>(
     stream_backup(to, |offset| read(id, offset))
 }
 
-impl<E: From<BackupError>> Relay<'_, E> {
+impl<E: From<StorageError>> Relay<'_, E> {
     fn advance(&mut self, offset: u64) -> Result<(), E> {
         let Chunk { total, bytes } = (self.read)(offset)?;
         self.to
             .write_all(&self.unwritten)
-            .map_err(BackupError::Stream)?;
+            .map_err(StorageError::Stream)?;
         let end = offset + bytes.len() as u64;
         self.next_offset = (end < total && !bytes.is_empty()).then_some(end);
         self.unwritten = bytes.clone();
@@ -88,7 +89,7 @@ impl<E: From<BackupError>> Relay<'_, E> {
     }
 }
 
-impl<E: From<BackupError>> Read for Relay<'_, E> {
+impl<E: From<StorageError>> Read for Relay<'_, E> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if self.unread.is_empty()
             && let Some(offset) = self.next_offset

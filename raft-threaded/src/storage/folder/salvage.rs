@@ -6,7 +6,8 @@ use std::path::{Path, PathBuf};
 use raft_core::wal::{self, RecoveryError, Salvaged, WalOptions};
 use raft_core::{EntryId, NodeId};
 
-use crate::error::{SalvageError, StartError};
+use crate::error::StartError;
+use crate::error::storage::StorageError;
 use crate::storage::disk::file::FileDisk;
 use crate::storage::folder::target::Target;
 use crate::storage::folder::{open_to_read, recovery};
@@ -21,7 +22,7 @@ use crate::storage::identity::new_member;
 /// If a folder is in use or holds no log, if neither entries nor a snapshot can be read, or if the folders belong to
 /// different clusters. Also if the new folder cannot be created or is not empty; it is then left as it was.
 /// After any other error, the new folder keeps a [mark](crate::mark_unfinished).
-pub fn salvage(folders: &[PathBuf], node: NodeId, to: &Path) -> Result<Salvaged, SalvageError> {
+pub fn salvage(folders: &[PathBuf], node: NodeId, to: &Path) -> Result<Salvaged, StorageError> {
     let mut target = Target::claim(to)?;
     let disks = folders.iter().map(|folder| open_to_read(folder));
     let mut disks = disks.collect::<Result<Vec<FileDisk>, StartError>>()?;
@@ -33,7 +34,7 @@ pub fn salvage(folders: &[PathBuf], node: NodeId, to: &Path) -> Result<Salvaged,
             place,
             expected,
             found,
-        } => SalvageError::Strange {
+        } => StorageError::OtherCluster {
             folder: folders[place].clone(),
             expected,
             found,

@@ -15,7 +15,7 @@ use raft_core::groups::GroupsError;
 use raft_core::replica::{Applied, Described, RequestError, Simple, SimpleMachine};
 use raft_core::{ChangeRefusal, GroupId, NodeId, Rejection, RoleKind, Span};
 use raft_threaded::{
-    ClientError, ClientPort, Force, HealthIssue, Host, HostError, HostOptions, Password, Retry,
+    AdminError, ClientError, ClientPort, Force, HealthIssue, Host, HostOptions, Password, Retry,
 };
 use serde::{Deserialize, Serialize};
 
@@ -231,19 +231,19 @@ fn administer(host: &Appenders, order: Order) -> Answer {
 }
 
 /// Detaches a host. Also succeeds if an interrupted attempt has done so.
-fn detach(host: &Appenders, group: GroupId, node: NodeId) -> Result<(), HostError> {
+fn detach(host: &Appenders, group: GroupId, node: NodeId) -> Result<(), AdminError> {
     let gone = RequestError::Rejected(ChangeRefusal::NotAMember(node).into());
     match host.detach(group, node) {
-        Err(HostError::Groups(GroupsError::Change(error))) if error == gone => Ok(()),
+        Err(AdminError::Group(GroupsError::Change(error))) if error == gone => Ok(()),
         result => result,
     }
 }
 
 /// Deletes a replica, with force if it has missed its removal. Also succeeds if an interrupted attempt has done so.
-fn delete(host: &Appenders, group: GroupId) -> Result<(), HostError> {
+fn delete(host: &Appenders, group: GroupId) -> Result<(), AdminError> {
     match host.delete(group, Force::No) {
-        Err(HostError::Groups(GroupsError::StillAMember(_))) => host.delete(group, Force::Yes),
-        Err(HostError::NoReplica(_) | HostError::Groups(GroupsError::NoReplica(_))) => Ok(()),
+        Err(AdminError::Group(GroupsError::StillAMember(_))) => host.delete(group, Force::Yes),
+        Err(AdminError::NoReplica(_) | AdminError::Group(GroupsError::NoReplica(_))) => Ok(()),
         result => result,
     }
 }

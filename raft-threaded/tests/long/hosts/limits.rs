@@ -407,7 +407,7 @@ fn a_restore_that_succeeds_has_made_a_replica_that_runs() {
     });
     drop(gate);
     // The deletion counts until it has ended, which may be before the restore on a slow machine.
-    let full = Err(HostError::Groups(GroupsError::Full(NodeId(1))));
+    let full = Err(AdminError::Group(GroupsError::Full(NodeId(1))));
     assert!(restored == full || restored.is_ok(), "{restored:?}");
     assert_eq!(host.status().unwrap().halted, 0);
 }
@@ -440,7 +440,7 @@ fn a_restore_that_loses_the_last_place_to_a_creation_leaves_no_store() {
         drop(gate);
         restore.join().unwrap()
     });
-    assert_eq!(result, Err(HostError::Groups(GroupsError::Full(NodeId(1)))));
+    assert_eq!(result, Err(AdminError::Group(GroupsError::Full(NodeId(1)))));
 
     host.delete(GroupId(1), Force::Yes).unwrap();
     host.restore(restored, &file).unwrap();

@@ -20,7 +20,7 @@ use raft_core::replica::{Applied, Described, Filter, Outbox, Simple, SimpleMachi
 use raft_core::wal::InspectedFile;
 use raft_core::{ClusterId, GroupId, NodeId, RoleKind, Span};
 use raft_threaded::{
-    Client, ClientError, Force, GroupStatus, HealthIssue, Host, HostError, HostOptions,
+    AdminError, Client, ClientError, Force, GroupStatus, HealthIssue, Host, HostOptions,
     InitialMember, Joiner, MemberRole, Server, ServerOptions, init, init_host, inspect_host,
 };
 use tempfile::TempDir;
@@ -286,7 +286,7 @@ fn a_replica_moves_to_a_new_host_and_its_old_client_stops() {
     hosts.add(1, 0, 5);
     let (group, old) = (GroupId(0), hosts.client(1, 0));
     old.snapshot().unwrap();
-    let member = HostError::Groups(GroupsError::StillAMember(group));
+    let member = AdminError::Group(GroupsError::StillAMember(group));
     assert_eq!(hosts.host(1).delete(group, Force::No), Err(member));
     assert_eq!(
         hosts.add(1, 0, 1),
@@ -308,7 +308,7 @@ fn a_replica_moves_to_a_new_host_and_its_old_client_stops() {
     assert!(!hosts.options[&1].data.join("snapshots/0").exists());
     assert_eq!(
         hosts.host(1).client(group).unwrap_err(),
-        HostError::NoReplica(group)
+        AdminError::NoReplica(group)
     );
     assert_eq!(hosts.add(4, 0, 1), 7);
 
@@ -398,7 +398,7 @@ fn a_panic_halts_one_replica_which_can_be_recorded_and_replaced() {
     let file = hosts.folder.path().join("recording");
     let unrecorded = hosts.host(1).save_recording(GroupId(0), &file);
     assert!(
-        matches!(unrecorded, Err(HostError::Recording(_))),
+        matches!(unrecorded, Err(AdminError::Recording(_))),
         "{unrecorded:?}"
     );
     hosts.host(1).record(GroupId(0), 1 << 20).unwrap();
@@ -430,7 +430,7 @@ fn a_store_without_a_state_machine_is_refused_or_halted() {
     let mut hosts = Hosts::new(1).with_groups(2);
     hosts.add(1, 1, 4);
     hosts.probes[&1].refuses.store(true, Ordering::SeqCst);
-    let refused = HostError::Groups(GroupsError::Refused(NodeId(1)));
+    let refused = AdminError::Group(GroupsError::Refused(NodeId(1)));
     assert_eq!(
         hosts.host(1).create(GroupId(2), &ALL[..1]),
         Err(refused.clone())
@@ -459,13 +459,13 @@ fn a_backup_of_a_group_is_restored_as_another_one() {
     hosts.add(1, 0, 8);
     let (file, group) = (hosts.folder.path().join("backup"), GroupId(9));
     hosts.client(1, 0).backup(&file).unwrap();
-    let occupied = HostError::Groups(GroupsError::Occupied(GroupId(0)));
+    let occupied = AdminError::Group(GroupsError::Occupied(GroupId(0)));
     assert_eq!(hosts.host(2).restore(GroupId(0), &file), Err(occupied));
     let missing = hosts
         .host(2)
         .restore(group, &file.with_extension("missing"));
     assert!(
-        matches!(missing, Err(HostError::Store { .. })),
+        matches!(missing, Err(AdminError::Store { .. })),
         "{missing:?}"
     );
     hosts.host(2).restore(group, &file).unwrap();
@@ -544,7 +544,7 @@ fn mistakes_get_errors_with_their_causes() {
         let trouble = hosts.host(1).status().unwrap().links.pop()?.trouble?;
         trouble.contains("the hosts of cluster").then_some(())
     });
-    let unknown = HostError::Groups(GroupsError::UnknownHost(NodeId(3)));
+    let unknown = AdminError::Group(GroupsError::UnknownHost(NodeId(3)));
     assert_eq!(hosts.host(1).create(GroupId(0), &ALL), Err(unknown));
     hosts.host(1).create(GroupId(0), &ALL[..1]).unwrap();
     let joiner = Joiner {

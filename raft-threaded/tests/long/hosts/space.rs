@@ -220,7 +220,7 @@ fn requests_for_new_stores_name_the_full_disk() {
 
     let filler = fill_file_system(&mounted);
     let data = hosts.options[&2].data.display();
-    let expected = HostError::Store {
+    let expected = AdminError::Store {
         group: GroupId(1),
         cause: format!("the disk of the data folder {data} is full"),
     };
@@ -232,7 +232,7 @@ fn requests_for_new_stores_name_the_full_disk() {
     // New stores fit until the segments that the log has are used up. Another one needs the free
     // space of three. Cleaning frees at most two, so the disk must have no other free space.
     fill_file_system(&mounted);
-    let no_space = HostError::Groups(GroupsError::NoSpace(NodeId(2)));
+    let no_space = AdminError::Group(GroupsError::NoSpace(NodeId(2)));
     let mut unused = (2..10_000).map(GroupId);
     let failure = unused.find_map(|group| full.create(group, &ALL[1..2]).err());
     assert_eq!(failure, Some(no_space.clone()));
@@ -259,7 +259,7 @@ fn an_attachment_names_a_disk_without_space_for_the_snapshot() {
     roomy.restore(GroupId(1), &backup).unwrap();
     write(&roomy, 1, 1);
     shorten(&fill_file_system(&mounted), 1 << 20);
-    let no_space = HostError::Groups(GroupsError::NoSpace(NodeId(2)));
+    let no_space = AdminError::Group(GroupsError::NoSpace(NodeId(2)));
     assert_eq!(roomy.attach(GroupId(1), NodeId(2)), Err(no_space));
 }
 

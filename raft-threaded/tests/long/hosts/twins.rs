@@ -2,7 +2,7 @@
 
 use raft_core::groups::GroupsError;
 use raft_core::{GroupId, NodeId};
-use raft_threaded::{Force, HealthIssue, HostError};
+use raft_threaded::{AdminError, Force, HealthIssue};
 
 use super::Hosts;
 use crate::support::eventually;
@@ -39,7 +39,7 @@ fn neither_a_repeated_creation_nor_a_restore_makes_a_twin_of_a_group_that_has_mo
         host.create(GROUP, &[NodeId(1)]),
         host.restore(GROUP, &backup),
     ] {
-        let Err(HostError::Groups(GroupsError::OtherCluster { host, .. })) = result else {
+        let Err(AdminError::Group(GroupsError::OtherCluster { host, .. })) = result else {
             panic!("expected a refusal, found {result:?}");
         };
         assert_eq!(host, NodeId(2));

@@ -5,7 +5,7 @@ use std::time::Duration;
 use raft_core::groups::{GroupsError, ProcedureError};
 use raft_core::replica::Described;
 use raft_core::{GroupId, NodeId};
-use raft_threaded::{AdminError, HostError, RemoteClient};
+use raft_threaded::{AdminError, RemoteClient};
 
 use super::fixture::{Hosts, Lists, ids, push};
 
@@ -25,7 +25,7 @@ fn a_host_stays_closed_across_a_restart_until_it_is_opened() {
 
     let closed = &hosts.hosts[3];
     assert!(closed.status().unwrap().closed);
-    let refusal = Err(HostError::Groups(GroupsError::Closed(NodeId(4))));
+    let refusal = Err(AdminError::Group(GroupsError::Closed(NodeId(4))));
     assert_eq!(hosts.hosts[0].create(GroupId(8), &ids([4])), refusal);
     assert_eq!(closed.restore(GroupId(9), &backup), refusal);
     let drained = remote.admin().drain(NodeId(1), &ids([4]), |_| {});

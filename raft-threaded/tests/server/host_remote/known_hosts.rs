@@ -5,7 +5,7 @@ use std::fs;
 use raft_core::groups::GroupsError;
 use raft_core::replica::{Described, Simple};
 use raft_core::{GroupId, NodeId, Span};
-use raft_threaded::{AdminError, Host, HostError, RemoteHosts, init_first_host};
+use raft_threaded::{AdminError, Host, RemoteHosts, init_first_host};
 
 use super::fixture::{Hosts, List, PATIENCE, ids, push, start_host, start_single_host};
 use crate::support::eventually;
@@ -45,7 +45,7 @@ fn no_group_is_created_or_restored_until_a_silent_host_is_forgotten() {
     start_first(&mut hosts);
 
     let first = &hosts.hosts[0];
-    let refusal = Err(HostError::Groups(GroupsError::NotSurveyed(NodeId(2))));
+    let refusal = Err(AdminError::Group(GroupsError::NotSurveyed(NodeId(2))));
     assert_eq!(first.create(GroupId(7), &ids([1])), refusal);
     assert_eq!(first.restore(GroupId(7), &backup), refusal);
     let own = (NodeId(1), hosts.settings[0].0.listen.to_string());

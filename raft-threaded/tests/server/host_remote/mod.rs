@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use crossbeam_channel::{RecvTimeoutError, Sender, unbounded};
 use raft_core::replica::{Described, Filter};
-use raft_core::{GroupId, NodeId};
+use raft_core::{GroupId, NodeId, RoleKind};
 use raft_threaded::{
     ClientError, ClientPort, Force, Host, Network, NetworkOptions, Password, RemoteAdmin,
     RemoteError, RemoteOptions, WatchError,
@@ -86,7 +86,7 @@ fn an_administrator_acts_on_one_group() {
         admin
             .status(follower)
             .ok()
-            .filter(|status| status.role == "leader")
+            .filter(|status| status.role == RoleKind::Leader)
     };
     let status = eventually("the new leader", leads);
     assert!(status.id == follower && status.term >= term, "{status:?}");

@@ -186,7 +186,7 @@ fn raft(fields: &mut Fields<'_>, status: &ServerStatus) {
     let leader = status.leader.map(|id| id.to_string());
     fields.add("raft_node_id", status.id);
     fields.add("raft_cluster_id", &status.cluster_id);
-    fields.add("raft_role", &status.role);
+    fields.add("raft_role", status.role);
     fields.add("raft_standing", status.standing);
     fields.add("raft_term", status.term);
     fields.add("raft_leader", leader.as_deref().unwrap_or("none"));

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use raft_core::record::Archive;
 use raft_kv::resp::Reply;
-use raft_threaded::{List, RecordError, collect_history, list_of, save_recording};
+use raft_threaded::{List, StorageError, collect_history, list_of, save_recording};
 
 use crate::args::{self, paths};
 use crate::failure::Failure;
@@ -89,7 +89,7 @@ fn save(pieces: &[Bytes], file: &Path, stream: Option<Stream>) -> Result<(), Fai
         return Ok(());
     };
     if pieces.is_empty() {
-        return Err(RecordError::Nothing.into());
+        return Err(StorageError::NoRecording.into());
     }
     let written = pieces.iter().try_for_each(|piece| stream.write_all(piece));
     written.map_err(|error| format!("cannot write the recording to {}: {error}", stream.name))?;

@@ -146,7 +146,7 @@ pub(crate) fn reset(arguments: &Reset) -> Result<(), Failure> {
     Ok(())
 }
 
-fn with_hint(error: raft_threaded::StoppedError) -> String {
+fn with_hint(error: raft_threaded::StorageError) -> String {
     let hint = error.could_be_forced().then_some(" (--force)");
     format!("{error}{}", hint.unwrap_or_default())
 }

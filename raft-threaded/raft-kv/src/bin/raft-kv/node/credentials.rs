@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use raft_core::PeerList;
 use raft_kv::Access;
 use raft_threaded::text::STANDARD_INPUT;
-use raft_threaded::{Password, PasswordError, Secret, SecretError, SecretRound, TlsOptions};
+use raft_threaded::{CredentialError, Password, Secret, SecretRound, TlsOptions};
 
 use super::settings::{Round, Settings, unreadable};
 use crate::failure::{Failure, not_understood};
@@ -56,7 +56,7 @@ impl Settings {
     pub(super) fn access(&self) -> Result<Access, Failure> {
         let read = |file: &PathBuf| {
             Password::from_file(file).map_err(|error| {
-                if let PasswordError::Unreadable { error: cause, .. } = &error {
+                if let CredentialError::Unreadable { error: cause, .. } = &error {
                     unreadable(cause, error.to_string())
                 } else {
                     not_understood(error.to_string())
@@ -114,7 +114,7 @@ impl Settings {
 
 fn read_secret(file: &Path) -> Result<Secret, Failure> {
     Secret::from_file(file).map_err(|error| {
-        if let SecretError::Unreadable { error: cause, .. } = &error {
+        if let CredentialError::Unreadable { error: cause, .. } = &error {
             unreadable(cause, error.to_string())
         } else {
             not_understood(error.to_string())
