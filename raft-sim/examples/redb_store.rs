@@ -108,13 +108,14 @@ impl Accounts {
 }
 
 fn read_sessions(database: &Database) -> Result<Vec<(u64, Vec<u8>)>, redb::Error> {
-    let stored = database.begin_read()?;
+    let table = match database.begin_read()?.open_table(SESSIONS) {
+        Err(redb::TableError::TableDoesNotExist(_)) => return Ok(Vec::new()),
+        table => table?,
+    };
     let mut records = Vec::new();
-    if stored.list_tables()?.next().is_some() {
-        for row in stored.open_table(SESSIONS)?.iter()? {
-            let (key, record) = row?;
-            records.push((key.value(), record.value().to_vec()));
-        }
+    for row in table.iter()? {
+        let (key, record) = row?;
+        records.push((key.value(), record.value().to_vec()));
     }
     Ok(records)
 }

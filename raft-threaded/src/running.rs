@@ -12,6 +12,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use mio::Poll;
+use raft_core::Span;
 use tracing::warn;
 
 use crate::client::pending::Pending;
@@ -20,6 +21,7 @@ use crate::mutex::lock;
 use crate::ports::Ports;
 use crate::runtime::main_loop::io::{Io, LocalReplicas};
 use crate::runtime::main_loop::shared::{Entry, SharedThread};
+use crate::runtime::main_loop::stopper::Stopper;
 use crate::runtime::main_loop::threads::{self, CallLimits, Threads};
 use crate::runtime::main_loop::{MainLoop, StopFlag};
 use crate::storage::disk::file::FileDisk;
@@ -30,9 +32,10 @@ use crate::threads::serving::Service;
 use crate::threads::slot::{Outcome, Slot};
 use crate::threads::spawn;
 
-/// A server or a host that has started.
+/// A server or a host that has started. Dropping it stops that at once.
 pub(crate) struct Running {
     pub(crate) ports: Arc<Ports>,
+    stopper: Stopper,
     service: Service,
     stopped: StopFlag,
     end: Arc<Mutex<End>>,
@@ -137,6 +140,7 @@ impl Running {
     ) -> Result<(Self, Sender<Started>), StartError> {
         let running = Self {
             ports: Arc::new(ports),
+            stopper: main_loop.stopper(),
             service: Service::of(wakeup),
             stopped: main_loop.stop_flag(),
             end: Arc::default(),
@@ -145,9 +149,11 @@ impl Running {
         let end = Arc::clone(&running.end);
         let (sender, started) = bounded::<Started>(1);
         let watch = move || {
-            if let Ok(started) = started.recv() {
-                publish(&end, &started.join(&ports));
-            }
+            // After a failed start, there is nothing to wait for.
+            let result = started
+                .recv()
+                .map_or(Ok(()), |started| started.join(&ports));
+            publish(&end, &result);
         };
         spawn("raft-stop", watch).map_err(StartError::system("cannot start a thread"))?;
         Ok((running, sender))
@@ -158,13 +164,30 @@ impl Running {
         self.stopped.is_set()
     }
 
+    /// Begins a planned stop, and returns its result.
+    pub(crate) fn stop(&self) -> Pending<(), StopError> {
+        self.stopper.plan(None);
+        self.stopped()
+    }
+
+    /// Returns a function that makes a planned stop, and waits for it. The transfer of leadership
+    /// may take `limit`, by default the request timeout.
+    pub(crate) fn stopper(&self, limit: Option<Duration>) -> Box<dyn Fn() + Send> {
+        let stopper = self.stopper.clone();
+        let stopped = self.waiter();
+        Box::new(move || {
+            stopper.plan(limit.map(Span::from));
+            let _ = stopped().wait();
+        })
+    }
+
     /// Returns the result of the stop, once all threads have ended.
     pub(crate) fn stopped(&self) -> Pending<(), StopError> {
         self.waiter()()
     }
 
     /// Returns a function that does the same, and can outlive this.
-    pub(crate) fn waiter(&self) -> impl Fn() -> Pending<(), StopError> + Send + use<> {
+    fn waiter(&self) -> impl Fn() -> Pending<(), StopError> + Send + use<> {
         let end = Arc::clone(&self.end);
         let service = self.service;
         move || {
@@ -175,6 +198,14 @@ impl Running {
             end.waiting.push(Arc::downgrade(&outcome));
             Pending::new(outcome, None, service, || StopError::WouldDeadlock)
         }
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        self.stopper.stop_at_once();
+        // There is no caller to report an error to.
+        let _ = self.stopped().wait();
     }
 }
 

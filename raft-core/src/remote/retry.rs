@@ -119,6 +119,11 @@ impl Attempts {
         self.until
     }
 
+    /// Moves that time forward, unless it is earlier already.
+    pub(super) fn end_by(&mut self, deadline: Time) {
+        self.until = self.until.min(deadline);
+    }
+
     /// Returns whether an attempt that has failed may have taken effect.
     pub(super) const fn is_in_doubt(&self) -> bool {
         self.is_in_doubt

@@ -59,7 +59,8 @@ const TRANSFERRED: fn(AdminOutcome) -> Term =
 /// and their errors are those of `Client`.
 ///
 /// A request is sent when its future is created, and is repeated whether or not that is polled.
-/// Requests that are under way together may take effect in any order.
+/// Requests that are under way together may take effect in any order. If a burst has filled the
+/// queue of the server, creating a future waits for its next turn.
 ///
 /// Created by [`Client::to_async`](crate::Client::to_async).
 ///

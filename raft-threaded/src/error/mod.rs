@@ -379,7 +379,7 @@ pub enum ClientError {
     #[error("the server stopped before it answered")]
     Stopped,
     /// The server has begun a planned stop, and did not accept the request. Ask another one.
-    #[error("the server was told to stop, and takes no more requests")]
+    #[error("this node was told to stop, and takes no more requests")]
     Closed,
     /// The timeout of the client has passed before any attempt ended. The request had no effect.
     #[error("nothing was done in time: the node, its leader or its state machine is too slow")]

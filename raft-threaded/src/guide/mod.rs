@@ -133,6 +133,7 @@ pub mod failures {}
 /// [timeouts]: crate::guide::embedding#timeouts
 /// [troubles]: crate::guide::monitoring#troubles
 /// [wal-format-a-full-disk]: ../../../raft_core/guide/log_format/index.html#a-full-disk
+/// [stopping]: crate::guide::embedding#stopping
 /// [`Client`]: crate::guide::embedding#clients
 /// [`HostOptions::set_election_timeout`]: crate::HostOptions::set_election_timeout
 /// [`Host`]: crate::Host
@@ -271,6 +272,7 @@ pub mod remote_clients {}
 /// [forming]: ../../../raft_core/guide/forming/index.html#replace-a-lost-disk
 /// [hosts]: crate::guide::hosts
 /// [servers]: crate::guide::operating_hosts#servers
+/// [sessions]: crate::guide::embedding#sessions
 /// [testing]: ../../../raft_sim/guide/testing/index.html
 /// [upgrades]: crate::guide::upgrades
 /// [`RemoteClient`]: crate::guide::remote_clients

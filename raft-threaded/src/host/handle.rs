@@ -10,11 +10,10 @@ use std::ops::Bound;
 use std::path::Path;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use raft_core::groups::ReplicaId;
 use raft_core::replica::StateMachine;
-use raft_core::{Boot, ClusterId, GroupId, NodeId, Span};
+use raft_core::{Boot, ClusterId, GroupId, NodeId};
 
 use super::options::AddressForm;
 use crate::client::Client;
@@ -76,20 +75,6 @@ impl<S: StateMachine> Clone for HostHandle<S> {
             feeds: Arc::clone(&self.feeds),
             counts: Arc::clone(&self.counts),
         }
-    }
-}
-
-impl<S: StateMachine> HostHandle<S> {
-    /// Tells the host to stop after its present turn, and does not wait for that.
-    pub(super) fn stop(&self) {
-        self.steps.send(Box::new(|_, io| io.stop(Ok(()))));
-    }
-
-    /// Begins a planned stop, and does not wait for it. The transfers of leadership may take `limit`,
-    /// by default the request timeout.
-    pub(super) fn plan_stop(&self, limit: Option<Duration>) {
-        let limit = limit.map(Span::from);
-        self.steps.send(Box::new(move |_, io| io.plan_stop(limit)));
     }
 }
 

@@ -61,8 +61,8 @@ use crate::storage::folder::recordings::save_recording;
 ///
 /// The guide has [an example](crate::guide::hosts#start).
 pub struct Host<S: StateMachine> {
-    pub(crate) handle: HostHandle<S>,
     pub(crate) running: Running,
+    pub(crate) handle: HostHandle<S>,
 }
 
 impl<S> Host<S>
@@ -293,20 +293,14 @@ where
 
     /// Begins the same stop as [`Host::shutdown`], and returns its result as a future.
     pub fn stop(&self) -> Pending<(), StopError> {
-        self.handle.plan_stop(None);
-        self.stopped()
+        self.running.stop()
     }
 
     /// Returns a function that calls [`Host::shutdown`], for a thread that cannot borrow the host,
     /// such as a signal handler's. The transfers may take `limit` instead of the request timeout.
     /// [`Host::wait`] returns the result.
     pub fn stopper(&self, limit: Duration) -> Box<dyn Fn() + Send> {
-        let handle = self.handle.clone();
-        let stopped = self.running.waiter();
-        Box::new(move || {
-            handle.plan_stop(Some(limit));
-            let _ = stopped().wait();
-        })
+        self.running.stopper(Some(limit))
     }
 
     /// Returns whether the host has stopped; [`Host::wait`] returns the reason.
@@ -335,13 +329,5 @@ impl<S: StateMachine> fmt::Debug for Host<S> {
         f.debug_struct("Host")
             .field("id", &self.handle.node)
             .finish_non_exhaustive()
-    }
-}
-
-impl<S: StateMachine> Drop for Host<S> {
-    fn drop(&mut self) {
-        self.handle.stop();
-        // There is no caller to report an error to.
-        let _ = self.running.stopped().wait();
     }
 }

@@ -255,7 +255,8 @@ impl<S: SendMachine> HostHandle<S> {
     pub(crate) fn stop_soon(&self) {
         // The new leaders may need the votes of this host, and other hosts get back the requests that they have forwarded.
         clock::sleep(GOODBYE);
-        self.plan_stop(Some(Duration::ZERO));
+        self.steps
+            .send(Box::new(|_, io| io.plan_stop(Some(Span(0)))));
     }
 }
 

@@ -19,6 +19,7 @@ use raft_core::{Configuration, Identity, PeerList, RestoreError, Restored};
 use tracing::warn;
 
 use self::options::ServerOptions;
+use crate::address::{InvalidAddress, check_not_for_listening, parse_member_address};
 use crate::client::Client;
 use crate::client::handle::ServerHandle;
 use crate::client::pending::Pending;
@@ -31,7 +32,7 @@ use crate::os::clock;
 use crate::ports::Ports;
 use crate::running::{Parts, Running, Workers};
 use crate::runtime::front::{Front, NoFront};
-use crate::runtime::group::calls::{Call, PeersCall};
+use crate::runtime::group::calls::PeersCall;
 use crate::runtime::leadership::LeadershipEvents;
 use crate::runtime::main_loop::io::Io;
 use crate::runtime::main_loop::threads::CallLimits;
@@ -57,7 +58,7 @@ const FILES_KEPT: usize = 2;
 ///
 /// | task | methods |
 /// | --- | --- |
-/// | start | [`Server::start`], with [`ServerOptions::with_peers`] |
+/// | start | [`Server::start`], with [`ServerOptions::with_peers`] or a later [`Server::set_peers`] |
 /// | start over a custom transport | [`Server::start_with_transport`] |
 /// | start with a client protocol of your own | [`Server::start_with_front`] |
 /// | send commands and queries, change the members | [`Server::client`]; from other processes: [`Server::serve_clients`] |
@@ -76,9 +77,10 @@ const FILES_KEPT: usize = 2;
 ///
 /// [The first page](crate) has an example.
 pub struct Server<S: StateMachine> {
+    /// Dropped first, while the handle keeps a shared thread alive.
+    pub(crate) running: Running,
     identity: Identity,
     handle: ServerHandle<S>,
-    pub(crate) running: Running,
 }
 
 impl<S> Server<S>
@@ -118,7 +120,7 @@ where
     ) -> Result<Self, StartError> {
         let letter_bytes_max = frame_bytes_max(&options.node);
         let ports = Ports::new(options.credentials().load_for_clients()?);
-        prepare(&options)?;
+        prepare(&options, check_not_for_listening)?;
         Self::start_over(options, machine, NoFront, ports, |own, _, wakeup| {
             let post = CustomTransport::open(own, letter_bytes_max, wakeup, connect);
             let post = post.map_err(StartError::system("cannot set up the transport"))?;
@@ -128,7 +130,8 @@ where
 
     /// Starts a server that also serves a protocol of your own on its driving thread.
     /// [`front`](crate::front) has an example. The server does not know the front's addresses, so
-    /// bind them with [`Endpoint::listen`], which refuses one that would admit strangers.
+    /// bind them with [`Endpoint::listen`](crate::net::Endpoint::listen), which refuses one that
+    /// would admit strangers.
     ///
     /// # Errors
     ///
@@ -149,7 +152,7 @@ where
         // Listen before opening the log: a start that fails because the port is in use must not consume a boot
         // number.
         let listener = listen(options.listen, "peers")?;
-        prepare(&options)?;
+        prepare(&options, |text| parse_member_address(text).map(drop))?;
         let mut ports = Ports::new(security.clone());
         ports.peers = listener.local_addr().ok();
         if front.password().is_some() {
@@ -354,19 +357,13 @@ where
 
     /// Begins the same stop as [`Server::shutdown`], and returns its result as a future.
     pub fn stop(&self) -> Pending<(), StopError> {
-        self.handle.calls.send(Call::PlanStop);
-        self.stopped()
+        self.running.stop()
     }
 
     /// Returns a function that calls [`Server::shutdown`], for a thread that cannot borrow the
     /// server, such as a signal handler's. [`Server::wait`] returns the result.
     pub fn stopper(&self) -> Box<dyn Fn() + Send> {
-        let calls = self.handle.calls.clone();
-        let stopped = self.running.waiter();
-        Box::new(move || {
-            calls.send(Call::PlanStop);
-            let _ = stopped().wait();
-        })
+        self.running.stopper(None)
     }
 
     /// Returns whether the server has stopped; [`Server::wait`] returns the reason.
@@ -398,16 +395,11 @@ impl<S: StateMachine> fmt::Debug for Server<S> {
     }
 }
 
-impl<S: StateMachine> Drop for Server<S> {
-    fn drop(&mut self) {
-        self.handle.calls.send(Call::Stop);
-        // There is no caller to report an error to.
-        let _ = self.running.stopped().wait();
-    }
-}
-
 /// Checks the options, and then creates the data folder if they say so.
-fn prepare(options: &ServerOptions) -> Result<(), StartError> {
+fn prepare(
+    options: &ServerOptions,
+    check_address: fn(&str) -> Result<(), InvalidAddress>,
+) -> Result<(), StartError> {
     options.node.validate().map_err(RestoreError::from)?;
     let Some(id) = options.id else {
         return Ok(());
@@ -415,6 +407,10 @@ fn prepare(options: &ServerOptions) -> Result<(), StartError> {
     if let Some(peers) = &options.peers {
         let checked = peers.check(id);
         checked.map_err(|error| StartError::Peers(error.into()))?;
+        for address in peers.clone().addresses_mut() {
+            let invalid = |error| StartError::Peers(ClientError::address(address, error));
+            check_address(address).map_err(invalid)?;
+        }
     }
     init_if_empty(id, &options.data).map(drop)
 }

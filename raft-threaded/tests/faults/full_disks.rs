@@ -142,7 +142,7 @@ fn read_at_first_host(hosts: &[Texts; 3], group: u64) -> usize {
         } else {
             &replicas[..1]
         };
-        (asked.iter()).find_map(|replica| replica.query(Described(())).ok())
+        (asked.iter()).find_map(|replica| replica.without_retries().query(()).ok())
     })
 }
 
@@ -165,8 +165,12 @@ fn write_until_refused(
     loop {
         let is_done = eventually("commands that are accepted, or refused as full", || {
             let pending = clients.iter().enumerate();
-            let pending =
-                pending.map(|(place, client)| client.to_async().propose(command(bytes(place))));
+            let pending = pending.map(|(place, client)| {
+                client
+                    .to_async()
+                    .without_retries()
+                    .propose(command(bytes(place)))
+            });
             let results = Vec::from_iter(pending)
                 .into_iter()
                 .map(|proposal| proposal.wait());
@@ -244,7 +248,8 @@ fn three_hosts_that_their_groups_have_filled_are_read_and_emptied() {
     for (group, bytes) in (0..GROUPS).zip(acknowledged) {
         let (client, found) = eventually("a host with all entries", || {
             let mut clients = running.iter().map(|host| client(host, group));
-            clients.find_map(|client| Some((client.clone(), client.query(Described(())).ok()?)))
+            clients
+                .find_map(|client| Some((client.clone(), client.without_retries().query(()).ok()?)))
         });
         assert!(found >= bytes, "group {group}: {found} of {bytes} bytes");
         if group % 25 == 24 {

@@ -23,7 +23,7 @@ fn a_healthy_follower_logs_the_full_disk_of_its_leader() {
         "writes fail: the disk of the leader (node {}) is full\n",
         THREE[leader]
     );
-    let follower = servers[follower].client();
+    let follower = servers[follower].client().without_retries();
     eventually("a line of the follower", || {
         let _ = follower.propose(Serde(2));
         log().contains(&expected).then_some(())

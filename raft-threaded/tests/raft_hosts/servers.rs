@@ -4,18 +4,43 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::net::SocketAddr;
 use std::process::Command;
+use std::sync::{Arc, Mutex};
 
 use raft_core::NodeId;
-use raft_core::replica::Serde;
+use raft_core::replica::{Applied, Described, Simple, SimpleMachine};
 use raft_threaded::{ClientPort, Password, Server, load_backup};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::json_of;
-use crate::support::{Counter, elect, free_port, kill, server_options};
+use crate::support::{elect, free_port, kill, server_options};
+
+/// Adds its commands, each as soon as the lock is free.
+struct Sum(u64, Arc<Mutex<()>>);
+
+impl SimpleMachine for Sum {
+    type Command = u64;
+    type Query = ();
+    type Reply = ();
+    type Image = u64;
+
+    fn apply(&mut self, entry: Applied<u64>) {
+        drop(self.1.lock());
+        self.0 += entry.command;
+    }
+    fn query(&self, (): &()) {}
+    fn image(&self) -> u64 {
+        self.0
+    }
+    fn restore(&mut self, image: u64) {
+        self.0 = image;
+    }
+}
 
 struct Cluster {
-    servers: BTreeMap<u64, Server<Counter>>,
+    servers: BTreeMap<u64, Server<Simple<Sum>>>,
+    /// The lock of node 3.
+    third: Arc<Mutex<()>>,
     /// The client port of the first node.
     port: SocketAddr,
     folder: TempDir,
@@ -30,6 +55,7 @@ impl Cluster {
     fn new() -> Self {
         let mut cluster = Self {
             servers: BTreeMap::new(),
+            third: Arc::default(),
             port: free_address(),
             folder: tempfile::tempdir().unwrap(),
         };
@@ -46,7 +72,12 @@ impl Cluster {
         let address = free_address();
         let mut options = server_options(&self.folder.path().join(data), address);
         options.id = Some(NodeId(node));
-        let server = Server::start(options, Counter::default()).unwrap();
+        let lock = if node == 3 {
+            Arc::clone(&self.third)
+        } else {
+            Arc::default()
+        };
+        let server = Server::start(options, Simple(Sum(0, lock))).unwrap();
         let mut port = ClientPort::new(if node == 1 { self.port } else { free_address() });
         port.admin_password = Some(Password::from_secret("admin").unwrap());
         server.serve_clients(port).unwrap();
@@ -66,6 +97,34 @@ impl Cluster {
     fn member(&self, node: usize) -> Value {
         self.run("server members", 0)["members"][node - 1].clone()
     }
+}
+
+#[test]
+fn the_status_of_a_node_without_a_cluster_can_be_read() {
+    let mut cluster = Cluster::new();
+    kill(cluster.servers.remove(&1).unwrap());
+    cluster.start(1, "new disk");
+    let error = cluster.run("server status --timeout 1", 1)["error"].to_string();
+    assert!(error.contains("`server status NODE`"), "{error}");
+    let status = cluster.run("server status 1", 0);
+    assert_eq!(status["nodes"][0]["standing"], "waiting");
+}
+
+/// Regression: the next node was restarted while this one still replayed its log.
+#[test]
+fn a_check_fails_while_a_node_has_not_applied_its_log() {
+    let mut cluster = Cluster::new();
+    let [second, third] = [cluster.start(2, "two"), cluster.start(3, "three")];
+    cluster.run(&format!("server attach 2={second},3={third}"), 0);
+    let slow = cluster.third.lock().unwrap();
+    cluster.servers[&1].client().propose(1).unwrap();
+    let problems = cluster.run("server check", 1)["problems"].to_string();
+    assert!(
+        problems.contains("node 3: it has applied only"),
+        "{problems}"
+    );
+    drop(slow);
+    cluster.run("server check --wait 1m", 0);
 }
 
 #[test]
@@ -104,8 +163,8 @@ fn a_script_grows_repairs_and_backs_up_a_cluster_of_servers() {
     cluster.run("server backup 3 saved", 0);
     cluster.run("server backup 3 saved", 1);
     let saved = cluster.folder.path().join("saved");
-    let (_, image) = load_backup::<Serde<(u64, u64)>>(&saved).unwrap();
-    assert_eq!(image.machine().0, (5, 1));
+    let (_, image) = load_backup::<Described<u64>>(&saved).unwrap();
+    assert_eq!(image.machine().0, 5);
 
     cluster.run("server agree 1", 1);
     cluster.run("server transfer 2", 0);

@@ -153,7 +153,7 @@ fn a_server_without_its_peers_answers_only_stale_reads() {
     assert_eq!(client.query_stale(()), Err(ClientError::Stopped));
 
     let last = start(&seats[2]);
-    let client = last.client();
+    let client = last.client().without_retries();
     assert!(client.query(()).is_err(), "there is no majority");
     assert!(client.query_with(Consistency::Lease, ()).is_err());
     // Without a leader, the age of the applied state is unknown.

@@ -288,7 +288,7 @@ fn a_snapshot_that_did_not_fit_is_taken_as_soon_as_there_is_space() {
         add(&client, 1);
         disk.full.store(true, Ordering::SeqCst);
         // A write that finds no space has no reply, so nothing waits for one.
-        let writer = client.to_async();
+        let writer = client.to_async().without_retries();
         eventually("a failed snapshot", || {
             drop([(); 50].map(|()| writer.propose(Serde(0))));
             let status = server.status()?;
@@ -309,7 +309,7 @@ fn a_follower_reports_the_full_disk_of_its_leader() {
     let follower = &servers[lose_follower(&network, &servers, leader)];
     disks[leader].fill(&servers[leader]);
     let why = eventually("a reason", || {
-        let _ = follower.client().propose(Serde(2));
+        let _ = follower.client().without_retries().propose(Serde(2));
         follower.status()?.writes_fail
     });
     let expected = format!("the disk of the leader (node {}) is full", THREE[leader]);

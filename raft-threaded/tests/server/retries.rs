@@ -8,8 +8,9 @@ use std::time::Duration;
 
 use raft_core::replica::{Applied, RequestError, Simple, SimpleMachine};
 use raft_core::{NodeId, Options, Span};
-use raft_threaded::{ClientError, Network, NetworkOptions, Retry, Server, ServerOptions};
+use raft_threaded::{ClientError, Network, NetworkOptions, Pending, Retry, Server, ServerOptions};
 use serde::{Deserialize, Serialize};
+use tempfile::TempDir;
 use tokio::runtime::{Builder, Runtime};
 
 use crate::support::{
@@ -207,22 +208,52 @@ impl SimpleMachine for Gated {
     fn restore(&mut self, (): ()) {}
 }
 
+/// A server alone, whose state machine waits at a command until `release` is dropped.
+struct Alone {
+    release: Sender<()>,
+    has_entered: Receiver<()>,
+    server: Server<Simple<Gated>>,
+    _folder: TempDir,
+}
+
+impl Alone {
+    fn start(adjust: fn(&mut Options)) -> Self {
+        let folder = tempfile::tempdir().unwrap();
+        let peers = [(NodeId(1), format!("127.0.0.1:{}", free_port()))];
+        let mut options = ServerOptions::with_peers(NodeId(1), folder.path(), peers);
+        options.log = server_options(folder.path(), options.listen).log;
+        // No attempt ends during the test.
+        options.node.request_timeout = Span::from_secs(3_600);
+        adjust(&mut options.node);
+        let (entered, has_entered) = channel();
+        let (release, released) = channel();
+        let server = Server::start(options, Simple(Gated { entered, released })).unwrap();
+        // The first attempts at this query come before the cluster exists.
+        server.client().query(Waits(false)).unwrap();
+        Self {
+            release,
+            has_entered,
+            server,
+            _folder: folder,
+        }
+    }
+
+    /// Returns when the state machine waits.
+    fn hold(&self) -> Pending<()> {
+        let client = self.server.client().to_async().without_retries();
+        let held = client.propose(Waits(true));
+        self.has_entered.recv().unwrap();
+        held
+    }
+}
+
 /// Regression: the timeout was checked only between attempts, which last up to the request timeout.
 #[test]
 fn each_request_ends_at_its_deadline_while_the_state_machine_hangs() {
-    let folder = tempfile::tempdir().unwrap();
-    let peers = [(NodeId(1), format!("127.0.0.1:{}", free_port()))];
-    let mut options = ServerOptions::with_peers(NodeId(1), folder.path(), peers);
-    options.log = server_options(folder.path(), options.listen).log;
-    // No attempt ends during the test.
-    options.node.request_timeout = Span::from_secs(3_600);
-    let (entered, has_entered) = channel();
-    let (release, released) = channel();
-    let server = Server::start(options, Simple(Gated { entered, released })).unwrap();
-    // The first attempts at this query come before the cluster exists.
-    server.client().query(Waits(false)).unwrap();
-    let hanging = server.client().to_async().propose(Waits(true));
-    has_entered.recv().unwrap();
+    let alone = Alone::start(|_| {});
+    let server = &alone.server;
+    server.client().propose(Waits(false)).unwrap();
+    let hanging = alone.hold();
 
     let client = server.client().with_timeout(Duration::from_millis(200));
     let timed_out = Some(ClientError::TimedOut);
@@ -234,8 +265,40 @@ fn each_request_ends_at_its_deadline_while_the_state_machine_hangs() {
         client.propose(Waits(false)),
         Err(RequestError::Unknown.into())
     );
-    drop(release);
+    drop(alone.release);
     hanging.wait().unwrap();
+}
+
+/// Regression: the call ended early with `SessionExpired`, which must not be repeated.
+#[test]
+fn a_command_goes_on_after_a_slow_refusal_of_its_session() {
+    let alone = Alone::start(|options| options.sessions_max = 1);
+    let client = alone.server.client();
+    client.propose(Waits(false)).unwrap();
+    // This evicts the session of the node.
+    client.register().unwrap();
+    let _held = alone.hold();
+    let client = client.with_timeout(Duration::from_secs(6));
+    let pending = client.to_async().propose(Waits(false));
+    let hasty = client.with_timeout(Duration::from_millis(2_100));
+    hasty.query(Waits(false)).unwrap_err();
+    drop(alone.release);
+    assert_eq!(pending.wait(), Ok(()));
+}
+
+/// Regression: those beyond the limit of waiting queries failed at once.
+#[test]
+fn stale_queries_that_find_no_room_are_repeated() {
+    let alone = Alone::start(|_| {});
+    let _held = alone.hold();
+    let client = alone.server.client().to_async().with_timeout(PATIENCE);
+    let queries = Vec::from_iter((0..5_000).map(|_| client.query_stale(Waits(false))));
+    // The server has seen them all when it answers this.
+    alone.server.status().unwrap();
+    drop(alone.release);
+    for query in queries {
+        query.wait().unwrap();
+    }
 }
 
 #[test]

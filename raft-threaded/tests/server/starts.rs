@@ -68,6 +68,12 @@ fn a_start_with_a_wrong_list_or_folder_creates_nothing() {
         unmounted.to_string().contains("mount its volume"),
         "{unmounted}"
     );
+    let no_port = options(&data, 1, &[(NodeId(1), "127.0.0.1".to_string())]);
+    let no_port = Server::start(no_port, Counter::default()).unwrap_err();
+    assert!(matches!(
+        no_port,
+        StartError::Peers(ClientError::Address { .. })
+    ));
     let unprotected = options(&data, 1, &[(NodeId(1), "db1:7100".to_string())]);
     let unprotected = Server::start(unprotected, Counter::default()).unwrap_err();
     assert!(matches!(unprotected, StartError::OpenPeerPort { .. }));

@@ -1,14 +1,17 @@
 //! A planned stop hands leadership over, and leaves no outcome unknown.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 
 use raft_core::{NodeId, Span};
-use raft_threaded::{Client, ClientError, Network, NetworkOptions, Retry, Server, StopError};
+use raft_threaded::{
+    Client, ClientError, Network, NetworkOptions, Retry, Server, ServerOptions, StopError,
+};
 use tokio::runtime::Builder;
 
-use crate::support::{Counter, elect, eventually, network_options};
+use crate::support::{Counter, elect, eventually, free_port, network_options, server_options};
 
 /// Returns three servers, of which the first leads. They hold no election by themselves.
 fn cluster(network: &Network) -> Vec<Server<Counter>> {
@@ -93,6 +96,65 @@ fn a_stop_waits_for_a_request_no_longer_than_the_request_timeout() {
     let pending = endless.to_async().query(());
     servers[1].shutdown().unwrap();
     assert_eq!(pending.wait(), Err(ClientError::Stopped));
+}
+
+/// Starts the first of so many listed nodes.
+fn first_of(nodes: u64, data: &Path) -> Server<Counter> {
+    let peer = |node| (NodeId(node), format!("127.0.0.1:{}", free_port()));
+    let mut options = ServerOptions::with_peers(NodeId(1), data, (1..=nodes).map(peer));
+    options.log = server_options(data, options.listen).log;
+    options.node.request_timeout = Span::from_secs(1);
+    Server::start(options, Counter::default()).unwrap()
+}
+
+/// Regression: its outcome was unknown.
+#[test]
+fn a_command_that_was_never_sent_may_be_repeated_after_a_stop() {
+    let folder = tempfile::tempdir().unwrap();
+    let server = first_of(3, folder.path());
+    let pending = server.client().to_async().propose(1);
+    server.shutdown().unwrap();
+    let error = pending.wait().unwrap_err();
+    assert_eq!(error.retry(), Retry::Safe, "{error}");
+}
+
+/// Regression: the driving thread waited for room in its own queue.
+#[test]
+fn a_callback_can_stop_a_server_whose_queue_is_full() {
+    let folder = tempfile::tempdir().unwrap();
+    let server = Arc::new(first_of(1, folder.path()));
+    let client = server.client();
+    client.query(()).unwrap();
+    let shared = Arc::clone(&server);
+    let stop = move |_| {
+        while shared.client().submit(1, drop).is_ok() {}
+        drop(shared.stop());
+    };
+    client.submit(1, stop).unwrap();
+    eventually("the stop", || server.is_stopped().then_some(()));
+}
+
+/// Regression: the session stayed for an hour, and the leader of an idle group went on writing.
+#[cfg(feature = "tls")]
+#[test]
+fn a_stopping_host_ends_its_sessions() {
+    use raft_core::GroupId;
+
+    use crate::host_remote::fixture::Hosts;
+
+    let mut hosts = Hosts::start_with(3, false, |options| {
+        // No session is idle for two of these during the test.
+        options.node.request_timeout = Span::from_secs(600);
+    });
+    hosts.create(1, &[1, 2, 3]);
+    let leader = hosts.hosts[0].client(GroupId(1)).unwrap();
+    eventually("the leadership", || leader.campaign().ok());
+    let stopping = hosts.hosts.pop().unwrap();
+    stopping.client(GroupId(1)).unwrap().propose(1).unwrap();
+    let last = || leader.status().unwrap().last_index;
+    let before = last();
+    stopping.shutdown().unwrap();
+    eventually("the end of the session", || (last() > before).then_some(()));
 }
 
 #[test]

@@ -65,6 +65,8 @@ pub struct Retries<T> {
     idle_after: Span,
     /// When to look for idle sessions.
     sweep_at: Time,
+    /// Whether all sessions are ended after the last call.
+    is_closing: bool,
 }
 
 #[derive(Debug)]
@@ -93,9 +95,9 @@ struct Pooled {
 
 impl<T> Call<T> {
     /// Returns the time of its timer.
-    const fn due(&self) -> Time {
+    fn due(&self) -> Time {
         match self.stage {
-            Stage::PausedUntil(end) => end,
+            Stage::PausedUntil(end) => end.min(self.attempts.until()),
             Stage::Queued | Stage::SentAt(_) | Stage::Failed { .. } => self.attempts.until(),
         }
     }
@@ -137,6 +139,7 @@ impl<T> Retries<T> {
             may_place: false,
             idle_after,
             sweep_at: Time::NEVER,
+            is_closing: false,
         }
     }
 
@@ -185,7 +188,9 @@ impl<T> Retries<T> {
         };
         self.timers.remove(call.due(), id);
         call.stage = match call.attempts.failed(failure, now, random) {
-            Next::Again(pause) if call.would_end_in_doubt(now, pause) => {
+            Next::Again(pause)
+                if failure == Failure::NotDone && call.would_end_in_doubt(now, pause) =>
+            {
                 Stage::Failed { is_in_doubt: false }
             }
             Next::Again(pause) => Stage::PausedUntil(now + pause),
@@ -237,6 +242,16 @@ impl<T> Retries<T> {
         }
     }
 
+    /// Lets all calls end by `deadline`, and then ends the sessions, before the driver stops.
+    pub fn close(&mut self, deadline: Time) {
+        self.is_closing = true;
+        for (&id, call) in self.calls.iter_mut() {
+            self.timers.remove(call.due(), id);
+            call.attempts.end_by(deadline);
+            self.timers.insert(call.due(), id);
+        }
+    }
+
     /// Returns the next work that is due. Call it until it returns `None`.
     pub fn next_step(&mut self, now: Time) -> Option<RetryStep<T>> {
         while let Some(id) = self.timers.first_due(now) {
@@ -272,7 +287,8 @@ impl<T> Retries<T> {
     /// Returns when [`Retries::next_step`] has work.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Time> {
-        if self.may_place || !self.ready.is_empty() {
+        let ends_session = self.is_closed() && !self.sessions.is_empty();
+        if self.may_place || !self.ready.is_empty() || ends_session {
             return Some(Time(0));
         }
         let sweep = (!self.sessions.is_empty()).then_some(self.sweep_at);
@@ -289,6 +305,10 @@ impl<T> Retries<T> {
     #[must_use]
     pub const fn is_unused(&self) -> bool {
         self.calls.is_empty() && self.sessions.is_empty() && !self.is_opening
+    }
+
+    const fn is_closed(&self) -> bool {
+        self.is_closing && self.calls.is_empty()
     }
 
     fn queue(&mut self, id: u64, needs_place: bool) {
@@ -377,6 +397,9 @@ impl<T> Retries<T> {
     }
 
     fn take_idle_session(&mut self, now: Time) -> Option<SessionId> {
+        if self.is_closed() {
+            return Some(self.sessions.pop()?.session.id());
+        }
         if now < self.sweep_at {
             return None;
         }

@@ -322,6 +322,38 @@ fn a_command_that_is_always_held_and_refused_is_known_to_have_no_effect() {
 }
 
 #[test]
+fn a_closed_table_ends_its_calls_and_then_its_sessions() {
+    let session = SessionId(EntryId::of(1, 1));
+    let mut retries = Retries::new(IDLE_AFTER);
+    retries.opened(Time(0), session);
+    retries.begin((), true, Time::NEVER).unwrap();
+    let Some(RetryStep::Attempt(call, _)) = retries.next_step(Time(0)) else {
+        panic!("expected an attempt");
+    };
+    retries.failed(Time(0), call, Failure::NotDone, 0);
+    retries.close(Time(10));
+    assert_eq!(retries.next_deadline(), Some(Time(10)));
+    assert!(retries.next_step(Time(9)).is_none());
+    let step = retries.next_step(Time(10));
+    assert!(
+        matches!(
+            step,
+            Some(RetryStep::GiveUp {
+                is_in_doubt: false,
+                ..
+            })
+        ),
+        "{step:?}"
+    );
+    let step = retries.next_step(Time(10));
+    assert!(
+        matches!(step, Some(RetryStep::EndSession(id)) if id == session),
+        "{step:?}"
+    );
+    assert!(retries.is_unused() && retries.next_deadline().is_none());
+}
+
+#[test]
 fn calls_beyond_the_limit_are_returned() {
     let mut retries = Retries::new(IDLE_AFTER);
     for number in 0..CALLS_MAX {

@@ -114,7 +114,10 @@ fn start(options: ServerOptions, socket: TcpListener, folder: &Path) -> Result<S
         routes.add_service(peers::service(mailbox.clone()));
         Ok(Peers::new(mailbox))
     })?;
-    let client = server.client().to_async().with_timeout(Duration::from_secs(10));
+    let client = server
+        .client()
+        .to_async()
+        .with_timeout(Duration::from_secs(10));
     routes.add_service(NotesServer::new(Service { client, file }));
 
     let socket = TcpIncoming::from(tokio::net::TcpListener::from_std(socket)?);

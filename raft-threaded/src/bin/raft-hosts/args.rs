@@ -204,7 +204,7 @@ pub(crate) enum ServerCommand {
         #[arg(value_parser = list_of(node))]
         nodes: Vec<List<NodeId>>,
     },
-    /// Check that all members answer, follow one leader, and have no serious trouble.
+    /// Check that all members answer, follow one leader, keep up, and have no serious trouble.
     Check {
         /// Repeat the check for so long until it passes, in seconds or as 5m.
         #[arg(long, value_name = "SECONDS", default_value = "0", value_parser = seconds)]

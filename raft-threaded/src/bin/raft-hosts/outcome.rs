@@ -32,7 +32,7 @@ pub(crate) struct Outcome {
 #[derive(Debug)]
 pub(crate) struct Failure {
     pub(crate) code: Code,
-    message: String,
+    pub(crate) message: String,
     /// Its partial result.
     partial: Outcome,
 }

@@ -4,6 +4,7 @@
 //! answered.
 
 use std::path::Path;
+use std::time::Duration;
 
 use raft_core::{EntryId, MemberChange, MembershipChange, NodeId};
 use raft_threaded::{
@@ -16,6 +17,9 @@ use crate::args::ServerCommand;
 use crate::connection::{Connection, survey};
 use crate::inspect::{answer_of, repeat};
 use crate::outcome::{Code, Failure, Outcome, joined, table};
+
+/// The time in which a node has to apply what another one has applied, as for `/ready`.
+const CATCH_UP: Duration = Duration::from_secs(1);
 
 /// The fields of a status that [`RemoteStatus`] lacks.
 #[derive(Deserialize)]
@@ -150,7 +154,12 @@ fn ask_all(
 ) -> Result<Vec<Answer>, Failure> {
     let mut nodes = chosen.to_vec();
     if nodes.is_empty() {
-        nodes.extend(admin.any_status()?.members.iter().map(|member| member.id));
+        let asked = admin.any_status().map_err(|error| {
+            let advice = "`server status NODE` also works for a node that is in no cluster";
+            let message = format!("{error}; {advice}");
+            Failure::from(error).saying(message)
+        })?;
+        nodes.extend(asked.members.iter().map(|member| member.id));
         // A node that is being replaced is listed with each of its stores.
         nodes.dedup();
     }
@@ -192,7 +201,33 @@ fn status(admin: &RemoteAdmin, chosen: &[NodeId]) -> Result<Outcome, Failure> {
     outcome.unless(&problems)
 }
 
-/// Checks that all members answer, follow one leader, and have no serious trouble.
+/// Describes the nodes that do not reach the most advanced one in time, such as one that replays
+/// its log after a start.
+fn laggards(admin: &RemoteAdmin, answers: &[Answer]) -> Vec<String> {
+    let statuses = || answers.iter().map(|answer| &answer.status);
+    let wanted = statuses()
+        .map(|status| status.applied_index)
+        .max()
+        .unwrap_or(0);
+    let behind = statuses().filter(|status| status.applied_index < wanted);
+    let catch_up = |node| {
+        repeat(CATCH_UP, || {
+            let applied = admin.status(node)?.applied_index;
+            if applied < wanted {
+                let lag = format_args!("it has applied only {applied} of {wanted} entries");
+                return Err(Failure::new(Code::Failed, lag));
+            }
+            Ok(Outcome::default())
+        })
+    };
+    let results = survey(behind.map(|status| status.id), catch_up).into_iter();
+    let describe = |(node, result): (NodeId, Result<_, Failure>)| {
+        Some(format!("node {node}: {}", result.err()?.message))
+    };
+    results.filter_map(describe).collect()
+}
+
+/// Checks that all members answer, follow one leader, keep up, and have no serious trouble.
 fn check(admin: &RemoteAdmin) -> Result<Outcome, Failure> {
     let mut problems = Vec::new();
     let mut warnings = Vec::new();
@@ -202,13 +237,13 @@ fn check(admin: &RemoteAdmin) -> Result<Outcome, Failure> {
     } in &answers
     {
         let node = status.id;
-        let Some(troubles) = &details.troubles else {
-            problems.push(format!(
-                "node {node} runs a release that reports no troubles"
+        if details.troubles.is_none() {
+            let version = &details.version;
+            warnings.push(format!(
+                "node {node} runs {version}, which cannot report its troubles"
             ));
-            continue;
-        };
-        for trouble in troubles {
+        }
+        for trouble in details.troubles.iter().flatten() {
             let text = format!("node {node}: {}", trouble.text);
             if trouble.fails_check {
                 problems.push(text);
@@ -220,6 +255,7 @@ fn check(admin: &RemoteAdmin) -> Result<Outcome, Failure> {
             problems.push(format!("node {node}: members are changing: {change}"));
         }
     }
+    problems.extend(laggards(admin, &answers));
     match answers.first() {
         Some(first) => {
             let differs = |other: &Answer| {

@@ -49,10 +49,6 @@ pub(crate) enum Call<S: StateMachine> {
     Advertise(String),
     /// Work with other nodes outside of consensus, which only servers have.
     Peers(PeersCall),
-    /// Begin a planned stop.
-    PlanStop,
-    /// Close the log and stop, without finishing any request.
-    Stop,
 }
 
 impl<S: StateMachine> Call<S> {
@@ -152,8 +148,6 @@ impl<S: SendMachine, F: Front<S>> Group<'_, S, F> {
                 .replica
                 .report(io.now, ReplicaInput::ClientAddress(address)),
             Call::Peers(_) => unreachable!("a server takes these calls itself"),
-            Call::PlanStop => io.plan_stop(None),
-            Call::Stop => io.stop(Ok(())),
         }
     }
 

@@ -6,7 +6,6 @@ use raft_core::replica::{Done, MachineFailure, Stale, StateMachine, Task};
 use raft_core::{Quota, Rejection, RequestId};
 use tracing::warn;
 
-use super::requests::discard;
 use super::{Group, SendMachine};
 use crate::error::ClientError;
 use crate::runtime::front::Front;
@@ -129,8 +128,7 @@ impl<S: SendMachine, F: Front<S>> Group<'_, S, F> {
                 self.state.request_timeout.0 / 1_000_000
             );
             for (request, query) in core::mem::take(&mut self.state.reads.stale) {
-                self.fail(io, request, Rejection::Busy(Quota::StateMachine).into());
-                discard(query);
+                self.refuse_stale(io, request, query, Rejection::Busy(Quota::StateMachine));
             }
         }
     }

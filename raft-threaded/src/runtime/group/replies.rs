@@ -187,10 +187,11 @@ impl<S: SendMachine, F: Front<S>> Group<'_, S, F> {
         if let ClientError::Panicked(panic) = &error {
             error!("a request has failed: {panic}");
         }
-        let is_of_front = self.state.waiters.get(request).is_none();
+        // A front counts its failures itself.
+        let counts = !matches!(self.state.waiters.get(request), None | Some(Waiter::Nobody));
         self.state
             .reporter
-            .note_failed(request, &error, is_of_front, io.now);
+            .note_failed(request, &error, counts, io.now);
         match self.state.waiters.remove(request) {
             Some(Waiter::Attempt(call)) => self.attempt_failed(io, request, call, error),
             Some(Waiter::OpenedSession) => self.session_opened(io, Err(error)),

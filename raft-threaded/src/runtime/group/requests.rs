@@ -83,10 +83,7 @@ impl<S: SendMachine, F: Front<S>> Group<'_, S, F> {
     pub(super) fn query_stale(&mut self, io: &Io, id: RequestId, query: S::Query) {
         match self.admit_stale_query() {
             Ok(()) => self.state.reads.stale.push((id, query)),
-            Err(rejection) => {
-                self.fail(io, id, rejection.into());
-                discard(query);
-            }
+            Err(rejection) => self.refuse_stale(io, id, query, rejection),
         }
     }
 

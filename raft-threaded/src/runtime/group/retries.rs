@@ -3,7 +3,7 @@
 
 use raft_core::remote::internal::{CallId, Retries, RetryStep};
 use raft_core::replica::{RequestError, Serial, SessionId, StateMachine};
-use raft_core::{Consistency, RequestId, Time};
+use raft_core::{Consistency, Rejection, RequestId, Time};
 
 use super::replies::Waiter;
 use super::requests::discard;
@@ -172,8 +172,36 @@ impl<S: SendMachine, F: Front<S>> Group<'_, S, F> {
                 failure = Failure::Refused;
             }
         }
-        retried.error = Some(Box::new(error));
+        // The end of a session is no reason for the caller, whose command goes on in another one.
+        retried.error = (failure != Failure::SessionEnded).then(|| Box::new(error));
         retries.failed(io.now, call, failure, jitter());
+    }
+
+    /// Refuses a stale query, which goes back to its request if that has retries.
+    pub(super) fn refuse_stale(
+        &mut self,
+        io: &Io,
+        request: RequestId,
+        query: S::Query,
+        rejection: Rejection,
+    ) {
+        if let Some(&Waiter::Attempt(call)) = self.state.waiters.get(request)
+            && let Some(retried) = self.retries().data_mut(call)
+        {
+            retried.request = Repeatable::StaleQuery(Some(query));
+        } else {
+            discard(query);
+        }
+        self.fail(io, request, rejection.into());
+    }
+
+    /// Lets the requests end by this time, and then ends the sessions. Returns whether there are any.
+    pub(crate) fn close_retries(&mut self, deadline: Time) -> bool {
+        let Some(retries) = &mut self.state.retries else {
+            return false;
+        };
+        retries.close(deadline);
+        !retries.is_unused()
     }
 
     pub(super) fn session_opened(&mut self, io: &Io, result: Result<SessionId, ClientError>) {

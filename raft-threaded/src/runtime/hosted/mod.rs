@@ -597,6 +597,17 @@ impl<S: SendMachine> LocalReplicas for Replicas<S> {
         self.retire(io, limit, done);
     }
 
+    fn close_retries(&mut self, now: Time, deadline: Time) -> bool {
+        let active = self.entries.values().filter(|entry| entry.active.is_some());
+        let mut has_any = false;
+        for id in Vec::from_iter(active.map(|entry| entry.id)) {
+            if let Some(mut group) = self.group_for_input(now, id) {
+                has_any |= group.close_retries(deadline);
+            }
+        }
+        has_any
+    }
+
     fn has_requests(&self) -> bool {
         let mut active = self
             .entries

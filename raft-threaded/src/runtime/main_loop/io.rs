@@ -154,6 +154,9 @@ pub(crate) trait LocalReplicas: Send {
     fn next_deadline(&self, now: Time) -> Option<Time>;
     /// Begins to give all leadership to other nodes, for at most `limit`.
     fn hand_over(&mut self, io: &mut Io, limit: Span, done: Sender<HandOver>);
+    /// Lets the requests with retries end by this time, and then ends their sessions. Returns
+    /// whether there are any.
+    fn close_retries(&mut self, now: Time, deadline: Time) -> bool;
     /// Returns whether a client waits for a request that was accepted.
     fn has_requests(&self) -> bool;
     /// Refuses the calls that were sent but not taken, and all later ones, as those of a planned stop.

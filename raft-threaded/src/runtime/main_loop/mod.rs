@@ -10,6 +10,7 @@ pub(crate) mod io;
 mod planned_stop;
 pub(crate) mod shared;
 mod standby;
+pub(crate) mod stopper;
 pub(crate) mod threads;
 
 use std::io::ErrorKind;
@@ -25,6 +26,7 @@ use tracing::{error, warn};
 
 use self::io::{Io, Job, LocalReplicas};
 use self::planned_stop::PlannedStop;
+use self::stopper::{StopRequests, Stopper};
 use crate::error::{StartError, StopError};
 use crate::net::dns::{Found, Names};
 use crate::os::clock;
@@ -132,6 +134,7 @@ pub(crate) struct MainLoop {
     more_calls: bool,
     /// How often actions were carried out in the present turn.
     rounds: usize,
+    stop_requests: StopRequests,
     planned_stop: Option<PlannedStop>,
     stopped: StopFlag,
 }
@@ -152,9 +155,14 @@ impl MainLoop {
             replicas,
             more_calls: false,
             rounds: 0,
+            stop_requests: StopRequests::new(wakeup),
             planned_stop: None,
             stopped: StopFlag::default(),
         }
+    }
+
+    pub(crate) fn stopper(&self) -> Stopper {
+        self.stop_requests.stopper.clone()
     }
 
     pub(crate) fn stop_flag(&self) -> StopFlag {
@@ -171,6 +179,7 @@ impl MainLoop {
         while let Some(lookup) = self.lookups.1.take() {
             self.on_lookup(lookup);
         }
+        self.stop_requests.pass_to(&mut self.io);
         self.more_calls = self.replicas.take_input(&mut self.io);
         self.rounds = 0;
         self.settle()

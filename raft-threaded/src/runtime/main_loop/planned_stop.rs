@@ -1,5 +1,5 @@
-//! The steps of a planned stop: leadership goes to other nodes, new requests are refused, and the
-//! accepted ones are finished.
+//! The steps of a planned stop: leadership goes to other nodes, new requests are refused, the
+//! accepted ones are finished, and the sessions are ended.
 //!
 //! Requests are still accepted during the transfer, because the new leader will serve them.
 
@@ -28,7 +28,12 @@ enum Step {
     AwaitingFollowers,
     /// The new leaders may need this node's vote, and others get back what they have forwarded.
     Goodbye,
-    Draining,
+    Draining {
+        has_sessions: bool,
+    },
+    /// The ends of the sessions are on their way. One that stays open keeps its group awake until
+    /// it expires, but that is not worth a wait for a leader.
+    EndingSessions,
 }
 
 impl PlannedStop {
@@ -61,19 +66,21 @@ impl PlannedStop {
                 Ok(HandOver::Done) => Self::pause(Step::Goodbye, io),
                 Ok(HandOver::NoFollower) if *is_first => Self::pause(Step::AwaitingFollowers, io),
                 Err(TryRecvError::Empty) if !is_over => return false,
-                Ok(HandOver::NoFollower | HandOver::Nothing) | Err(_) => Self::drain(io),
+                Ok(HandOver::NoFollower | HandOver::Nothing) | Err(_) => Self::drain(replicas, io),
             },
             Step::AwaitingFollowers if is_over => Self::hand_over(replicas, io, limit, false),
-            Step::Goodbye if is_over => Self::drain(io),
-            Step::Draining => {
-                let has_requests = replicas.has_requests();
-                if has_requests && is_over {
+            Step::Goodbye if is_over => Self::drain(replicas, io),
+            Step::Draining { .. } if !is_over && replicas.has_requests() => return false,
+            Step::Draining { has_sessions: true } if !is_over => {
+                Self::pause(Step::EndingSessions, io)
+            }
+            Step::EndingSessions if !is_over => return false,
+            Step::Draining { .. } | Step::EndingSessions => {
+                if replicas.has_requests() {
                     warn!("stopping although requests have no outcome yet");
                 }
-                if !has_requests || is_over {
-                    replicas.refuse_queued_calls();
-                    io.stop(Ok(()));
-                }
+                replicas.refuse_queued_calls();
+                io.stop(Ok(()));
                 return false;
             }
             Step::TakingCalls | Step::AwaitingFollowers | Step::Goodbye => return false,
@@ -101,11 +108,14 @@ impl PlannedStop {
         Self { step, until }
     }
 
-    fn drain(io: &mut Io) -> Self {
+    fn drain(replicas: &mut dyn LocalReplicas, io: &mut Io) -> Self {
         io.refuses_requests = true;
+        let deadline = io.now + io.request_timeout;
+        let has_sessions = replicas.close_retries(io.now, deadline);
         Self {
-            step: Step::Draining,
-            until: io.now + io.request_timeout,
+            step: Step::Draining { has_sessions },
+            // Requests that end at their deadline tell whether they may have taken effect.
+            until: deadline + Span::from(GOODBYE),
         }
     }
 }

@@ -153,13 +153,13 @@ impl Reporter {
         &mut self,
         request: RequestId,
         error: &ClientError,
-        is_of_front: bool,
+        counts: bool,
         now: Time,
     ) {
         if self.audit.is_order(request) {
             let text = self.audit.note_failed(request, error, now);
             self.note_order(now, text);
-        } else if !is_of_front {
+        } else if counts {
             self.count_failure(error, now);
         }
     }

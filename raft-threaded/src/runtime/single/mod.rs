@@ -373,6 +373,10 @@ impl<S: SendMachine, F: Front<S>> LocalReplicas for Single<S, F> {
         self.retire(io, done);
     }
 
+    fn close_retries(&mut self, _now: Time, deadline: Time) -> bool {
+        self.group().close_retries(deadline)
+    }
+
     fn has_requests(&self) -> bool {
         self.state.has_requests()
     }

@@ -10,6 +10,7 @@ use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use raft_core::groups::GroupsError;
 use raft_core::replica::{Applied, Described, RequestError, Simple, SimpleMachine};
@@ -188,7 +189,8 @@ async fn obey(host: Arc<Appenders>, order: Order) -> Answer {
         return work.await.unwrap();
     };
     let client = match host.client(group) {
-        Ok(client) => client.to_async(),
+        // With retries, so that the history also shows a command that took effect twice.
+        Ok(client) => client.to_async().with_timeout(Duration::from_secs(2)),
         Err(error) => return Answer::Refused(error.to_string()),
     };
     let result = match order {

@@ -118,7 +118,7 @@ fn a_full_group_writes_again_after_a_restart(count: u64) {
     let all = &ALL[..running.len()];
     running[0].create(GroupId(0), all).unwrap();
     add_bulky(&running[0], 0, 1).unwrap();
-    let client = running[0].client(GroupId(0)).unwrap();
+    let client = running[0].client(GroupId(0)).unwrap().without_retries();
     eventually("a full log", || {
         let _ = client.propose(Described((1, "x".repeat(2_000))));
         let is_full = |status: GroupStatus| status.trouble == Some(HealthIssue::DiskFull);

@@ -146,11 +146,8 @@ fn a_long_shortage_halts_no_replica_of_a_host() {
         });
         hosts.create(0, &[1]);
         let host = &hosts.hosts[0];
-        let client = host.client(GroupId(0)).unwrap();
-        client
-            .with_timeout(Duration::from_secs(60))
-            .propose(Described(1))
-            .unwrap();
+        let client = host.client(GroupId(0)).unwrap().without_retries();
+        eventually("a leader", || client.propose(Described(1)).ok());
 
         let mut is_named = false;
         let mut failures = 0;
@@ -173,7 +170,7 @@ fn a_long_shortage_does_not_stop_a_server() {
     with_few_files(|| {
         let folder = tempfile::tempdir().unwrap();
         let server = start_server(folder.path());
-        let client = server.client();
+        let client = server.client().without_retries();
         add(&client, 1);
         during_shortage(|| {
             // Writes fail only if the log needs a file.
