@@ -7,6 +7,7 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
+use bytes::Bytes;
 use rmp_serde::{Deserializer, Serializer};
 use serde::{Serialize, de::DeserializeOwned};
 
@@ -17,6 +18,8 @@ use super::typed::{MARKER, REFUSED, refusal_in};
 const DEPTH_MAX: usize = 128;
 /// The most names that [`unknown_field`] tests, because each test decodes the value again.
 const PROBES_MAX: usize = 32;
+/// Most values fit into a buffer of this size, which then need not grow.
+const SMALL_BYTES: usize = 128;
 /// An extension value, which no field accepts.
 const POISON: &[u8] = &[0xd4, 0, 0];
 
@@ -28,12 +31,14 @@ pub(crate) fn encode<T: Serialize>(value: &T, out: &mut Vec<u8>) -> Result<(), S
 }
 
 /// Encodes a value. If that fails or changes the value, returns bytes that every decoder refuses with the cause.
-pub(crate) fn encode_or_refusal<T: Serialize + DeserializeOwned>(value: &T) -> Vec<u8> {
-    let mut out = Vec::new();
+pub(crate) fn encode_or_refusal<T: Serialize + DeserializeOwned>(value: &T) -> Bytes {
+    let mut out = Vec::with_capacity(SMALL_BYTES);
     let read = encode(value, &mut out).and_then(|()| decode_leniently::<T>(&out));
     match read.and_then(|read| check_unchanged(value, &read)) {
-        Ok(()) => out,
-        Err(cause) => [MARKER, &[REFUSED], cause.as_bytes()].concat(),
+        // A buffer of the exact size needs no further allocation until it is shared.
+        Ok(()) if out.len() <= SMALL_BYTES => Bytes::copy_from_slice(&out),
+        Ok(()) => out.into(),
+        Err(cause) => [MARKER, &[REFUSED], cause.as_bytes()].concat().into(),
     }
 }
 

@@ -6,20 +6,21 @@
 //!
 //! Invariant: a command keeps its serial number for as long as an attempt may have taken effect.
 
+mod slots;
 #[cfg(test)]
 mod tests;
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
+use self::slots::{SLOTS, Slots};
 use super::retry::{Attempts, Failure, Next};
 use super::timers::Timers;
-use crate::collections::IdMap;
 use crate::replica::{ClientSession, Serial, SessionId};
 use crate::{Span, Time};
 
 /// The most calls without an outcome.
-const CALLS_MAX: usize = 65_536;
+const CALLS_MAX: usize = SLOTS;
 /// The most sessions, which allow 1,024 commands in flight.
 const SESSIONS_MAX: usize = 64;
 
@@ -49,15 +50,17 @@ pub enum RetryStep<T> {
 /// Calls that are repeated, each with data of the driver.
 #[derive(Debug)]
 pub struct Retries<T> {
-    calls: IdMap<u64, Call<T>>,
-    last_id: u64,
+    calls: Slots<Call<T>>,
     /// One for each call: the end of its pause, or else its deadline.
     timers: Timers<u64>,
     /// Calls whose next step is due. Here and in `unplaced`, a call may have ended meanwhile.
     ready: VecDeque<u64>,
     /// Commands that wait for a place in a session, the oldest first.
     unplaced: VecDeque<u64>,
+    /// In the order of their ids.
     sessions: Vec<Pooled>,
+    /// The sessions before this position have no room.
+    first_with_room: usize,
     is_opening: bool,
     /// Whether the first of `unplaced` may get a place, or a session may have to be opened for it.
     may_place: bool,
@@ -129,12 +132,12 @@ impl<T> Retries<T> {
     #[must_use]
     pub fn new(idle_after: Span) -> Self {
         Self {
-            calls: IdMap::new(),
-            last_id: 0,
+            calls: Slots::new(),
             timers: Timers::default(),
             ready: VecDeque::new(),
             unplaced: VecDeque::new(),
             sessions: Vec::new(),
+            first_with_room: 0,
             is_opening: false,
             may_place: false,
             idle_after,
@@ -164,16 +167,15 @@ impl<T> Retries<T> {
             serial: None,
             stage: Stage::Queued,
         };
-        self.last_id += 1;
-        self.calls.insert(self.last_id, call);
-        self.timers.insert(deadline, self.last_id);
-        self.queue(self.last_id, is_command);
+        let id = self.calls.insert(call);
+        self.timers.insert(deadline, id);
+        self.queue(id, is_command);
         Ok(())
     }
 
     /// Returns the data of a call, unless it has ended.
     pub fn data_mut(&mut self, CallId(id): CallId) -> Option<&mut T> {
-        Some(&mut self.calls.get_mut(&id)?.data)
+        Some(&mut self.calls.get_mut(id)?.data)
     }
 
     /// Ends a call whose attempt has succeeded. Returns its data, unless it has ended before.
@@ -183,7 +185,7 @@ impl<T> Retries<T> {
 
     /// Notes that an attempt has failed. `random` varies the pause before the next one.
     pub fn failed(&mut self, now: Time, CallId(id): CallId, failure: Failure, random: u64) {
-        let Some(call) = self.calls.get_mut(&id) else {
+        let Some(call) = self.calls.get_mut(id) else {
             return;
         };
         self.timers.remove(call.due(), id);
@@ -211,7 +213,11 @@ impl<T> Retries<T> {
     pub fn opened(&mut self, now: Time, id: SessionId) {
         let idle_at = now + self.idle_after;
         let session = ClientSession::new(id);
-        self.sessions.push(Pooled { session, idle_at });
+        let position = self
+            .sessions
+            .partition_point(|pooled| pooled.session.id() < id);
+        self.sessions.insert(position, Pooled { session, idle_at });
+        self.first_with_room = 0;
         self.sweep_at = self.sweep_at.min(idle_at);
         self.is_opening = false;
         self.may_place = !self.unplaced.is_empty();
@@ -245,17 +251,17 @@ impl<T> Retries<T> {
     /// Lets all calls end by `deadline`, and then ends the sessions, before the driver stops.
     pub fn close(&mut self, deadline: Time) {
         self.is_closing = true;
-        for (&id, call) in self.calls.iter_mut() {
-            self.timers.remove(call.due(), id);
+        for (id, call) in self.calls.iter_mut() {
+            self.timers.remove(call.due(), *id);
             call.attempts.end_by(deadline);
-            self.timers.insert(call.due(), id);
+            self.timers.insert(call.due(), *id);
         }
     }
 
     /// Returns the next work that is due. Call it until it returns `None`.
     pub fn next_step(&mut self, now: Time) -> Option<RetryStep<T>> {
         while let Some(id) = self.timers.first_due(now) {
-            let call = self.calls.get_mut(&id).expect("a timer has its call");
+            let call = self.calls.get_mut(id).expect("a timer has its call");
             if call.attempts.until() <= now {
                 return self.give_up(id);
             }
@@ -269,7 +275,7 @@ impl<T> Retries<T> {
             return Some(RetryStep::EndSession(idle));
         }
         while let Some(id) = self.ready.pop_front() {
-            let Some(call) = self.calls.get_mut(&id) else {
+            let Some(call) = self.calls.get_mut(id) else {
                 continue;
             };
             if let Stage::Failed { .. } = call.stage {
@@ -324,15 +330,15 @@ impl<T> Retries<T> {
     /// load uses one session, and the others become idle.
     fn place_first(&mut self, now: Time) -> Option<RetryStep<T>> {
         let id = *self.unplaced.front()?;
-        let Some(call) = self.calls.get_mut(&id) else {
+        let Some(call) = self.calls.get_mut(id) else {
             while self
                 .unplaced
-                .pop_front_if(|id| !self.calls.contains_key(id))
+                .pop_front_if(|id| self.calls.get_mut(*id).is_none())
                 .is_some()
             {}
             return self.place_first(now);
         };
-        for pooled in &mut self.sessions {
+        while let Some(pooled) = self.sessions.get_mut(self.first_with_room) {
             if let Some(serial) = pooled.session.begin() {
                 pooled.idle_at = now + self.idle_after;
                 self.unplaced.pop_front();
@@ -340,6 +346,7 @@ impl<T> Retries<T> {
                 call.stage = Stage::SentAt(now);
                 return Some(RetryStep::Attempt(CallId(id), Some(serial)));
             }
+            self.first_with_room += 1;
         }
         if self.is_opening || self.sessions.len() >= SESSIONS_MAX {
             return None;
@@ -358,12 +365,13 @@ impl<T> Retries<T> {
 
     /// Removes a call, and frees its place.
     fn end(&mut self, id: u64) -> Option<Call<T>> {
-        let call = self.calls.remove(&id)?;
+        let call = self.calls.remove(id)?;
         self.timers.remove(call.due(), id);
         if let Some(serial) = call.serial
             && let Some(position) = self.position_of(serial.session)
         {
             self.sessions[position].session.answered(serial.sequence);
+            self.first_with_room = self.first_with_room.min(position);
             self.may_place = !self.unplaced.is_empty();
         }
         Some(call)
@@ -378,8 +386,10 @@ impl<T> Retries<T> {
     }
 
     fn position_of(&self, id: SessionId) -> Option<usize> {
-        let mut sessions = self.sessions.iter();
-        sessions.position(|pooled| pooled.session.id() == id)
+        let found = self
+            .sessions
+            .binary_search_by_key(&id, |pooled| pooled.session.id());
+        found.ok()
     }
 
     /// Removes a session that has ended. Those without commands probably have, too, and each would
@@ -388,12 +398,17 @@ impl<T> Retries<T> {
         let Some(position) = self.position_of(id) else {
             return;
         };
-        self.sessions.remove(position);
+        self.remove_session(position);
         for pooled in &mut self.sessions {
             pooled.idle_at = Time(0);
         }
         self.sweep_at = Time(0);
         self.may_place = !self.unplaced.is_empty();
+    }
+
+    fn remove_session(&mut self, position: usize) -> SessionId {
+        self.first_with_room = 0;
+        self.sessions.remove(position).session.id()
     }
 
     fn take_idle_session(&mut self, now: Time) -> Option<SessionId> {
@@ -405,7 +420,7 @@ impl<T> Retries<T> {
         }
         let is_idle = |pooled: &Pooled| pooled.idle_at <= now && pooled.session.is_idle();
         if let Some(position) = self.sessions.iter().position(is_idle) {
-            return Some(self.sessions.remove(position).session.id());
+            return Some(self.remove_session(position));
         }
         self.sweep_at = Time::NEVER;
         for pooled in &mut self.sessions {

@@ -30,7 +30,7 @@ impl<T> From<T> for Described<T> {
 impl<T: Serialize + DeserializeOwned> Described<T> {
     /// Encodes a reply, for [`StateMachine::encode_reply`](super::StateMachine::encode_reply).
     pub fn encode_reply(reply: &T) -> Option<Bytes> {
-        Some(encode_or_refusal(reply).into())
+        Some(encode_or_refusal(reply))
     }
 
     /// Decodes a reply. It may have unknown fields, so that old clients understand new servers.
@@ -41,7 +41,7 @@ impl<T: Serialize + DeserializeOwned> Described<T> {
 
 impl<T: Serialize + DeserializeOwned> Command for Described<T> {
     fn encode(&self) -> Bytes {
-        encode_or_refusal(&self.0).into()
+        encode_or_refusal(&self.0)
     }
 
     fn decode(bytes: &Bytes) -> Result<Self, CommandError> {

@@ -9,7 +9,7 @@
 //! Invariant: equal sessions have equal bytes. Decoded sessions satisfy every rule of `Sessions`. A wrong count or
 //! length allocates no memory before its bytes are read.
 
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::VecDeque;
 use alloc::string::ToString;
 use alloc::sync::Arc;
 use alloc::vec;
@@ -18,6 +18,7 @@ use alloc::vec::Vec;
 use bytes::{Buf, BufMut, Bytes};
 
 use crate::codec::put_length;
+use crate::collections::VecMap;
 use crate::primitives::{EntryId, Index, Span, Term};
 use crate::state::image::{Image, ImageError, Sink, Source, read_exact};
 
@@ -228,7 +229,7 @@ fn read_session(source: &mut dyn Source, id: SessionId) -> Result<Session, Image
         last: Index(bytes.get_u64_le()),
         lowest: Sequence(bytes.get_u64_le()),
         reply_bytes_max: bytes.get_u32_le(),
-        answers: BTreeMap::new(),
+        answers: VecMap::new(),
     };
     if session.reply_bytes_max > REPLY_BYTES_MAX {
         return malformed("a session keeps more bytes than any may");
@@ -241,7 +242,7 @@ fn read_session(source: &mut dyn Source, id: SessionId) -> Result<Session, Image
     for _ in 0..count {
         let sequence = Sequence(take::<8>(source)?.get_u64_le());
         let above = sequence.0.checked_sub(session.lowest.0);
-        let last = session.answers.last_key_value();
+        let last = session.answers.iter().next_back();
         if above.is_none_or(|above| above >= SESSION_WINDOW)
             || last.is_some_and(|(last, _)| *last >= sequence)
         {

@@ -17,6 +17,7 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
+use crate::collections::VecMap;
 use crate::primitives::{EntryId, Index, Span};
 
 use super::client::{SESSION_WINDOW, Sequence, Serial, SessionId};
@@ -28,9 +29,9 @@ pub(super) const MARKS_MAX: usize = 64;
 /// Limit for the bytes of replies that a session keeps, even if it was registered with more.
 pub(super) const REPLY_BYTES_MAX: u32 = 1 << 20;
 
-/// The memory of a session: its places in both maps, and the first node of the map of its answers.
+/// The memory of a session: its places in both maps, and room for its first answers.
 const SESSION_BYTES: u64 = 896;
-/// The memory of an answer besides its reply. A window of answers takes two further nodes.
+/// The memory of an answer besides its reply.
 const ANSWER_BYTES: u64 = 128;
 
 /// The client sessions of a replica.
@@ -57,7 +58,7 @@ pub(crate) struct Session {
     pub(crate) lowest: Sequence,
     /// Limit for the bytes of replies that are kept.
     pub(crate) reply_bytes_max: u32,
-    pub(super) answers: BTreeMap<Sequence, Answer>,
+    pub(super) answers: VecMap<Sequence, Answer>,
 }
 
 /// The result of a command.
@@ -193,7 +194,7 @@ impl Sessions {
             last: id.index,
             lowest: Sequence(0),
             reply_bytes_max: reply_bytes_max.min(REPLY_BYTES_MAX),
-            answers: BTreeMap::new(),
+            answers: VecMap::new(),
         };
         self.by_last.insert(id.index, SessionId(id));
         self.sessions.insert(SessionId(id), Arc::new(session));
@@ -218,15 +219,17 @@ impl Sessions {
         self.by_last.remove(&session.last);
         self.by_last.insert(index, serial.session);
         session.last = index;
-        session.lowest = session.lowest.max(serial.lowest);
+        if serial.lowest > session.lowest {
+            session.lowest = serial.lowest;
+            session.answers.retain(|sequence, answer| {
+                let is_needed = *sequence >= serial.lowest;
+                if !is_needed {
+                    self.answer_bytes -= answer.memory_bytes();
+                }
+                is_needed
+            });
+        }
         let lowest = session.lowest;
-        session.answers.retain(|sequence, answer| {
-            let is_needed = *sequence >= lowest;
-            if !is_needed {
-                self.answer_bytes -= answer.memory_bytes();
-            }
-            is_needed
-        });
         if serial.sequence < lowest {
             return Err(SerialRefusal::SequencePassed { lowest });
         }
