@@ -138,24 +138,26 @@ impl Running {
         wakeup: &Arc<Wakeup>,
         ports: Ports,
     ) -> Result<(Self, Sender<Started>), StartError> {
-        let running = Self {
-            ports: Arc::new(ports),
-            stopper: main_loop.stopper(),
-            service: Service::of(wakeup),
-            stopped: main_loop.stop_flag(),
-            end: Arc::default(),
-        };
-        let ports = Arc::clone(&running.ports);
-        let end = Arc::clone(&running.end);
+        let ports = Arc::new(ports);
+        let end = Arc::<Mutex<End>>::default();
         let (sender, started) = bounded::<Started>(1);
+        let (to_close, to_publish) = (Arc::clone(&ports), Arc::clone(&end));
         let watch = move || {
             // After a failed start, there is nothing to wait for.
             let result = started
                 .recv()
-                .map_or(Ok(()), |started| started.join(&ports));
-            publish(&end, &result);
+                .map_or(Ok(()), |started| started.join(&to_close));
+            publish(&to_publish, &result);
         };
         spawn("raft-stop", watch).map_err(StartError::system("cannot start a thread"))?;
+        // Dropping this waits for that thread, so it must not exist without it.
+        let running = Self {
+            ports,
+            stopper: main_loop.stopper(),
+            service: Service::of(wakeup),
+            stopped: main_loop.stop_flag(),
+            end,
+        };
         Ok((running, sender))
     }
 

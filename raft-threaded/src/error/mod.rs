@@ -149,7 +149,7 @@ pub enum StartError {
         second: NodeId,
     },
     /// The list of peers in the options is invalid.
-    #[error(transparent)]
+    #[error("cannot use the list of peers: {0}")]
     Peers(ClientError),
     /// The server cannot listen on an address.
     #[error("cannot listen on {address} for {purpose}: {error}{hint}", hint = hint(error))]

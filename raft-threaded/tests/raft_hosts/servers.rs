@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::json_of;
-use crate::support::{elect, free_port, kill, server_options};
+use crate::support::{elect, eventually, free_port, kill, server_options};
 
 /// Adds its commands, each as soon as the lock is free.
 struct Sum(u64, Arc<Mutex<()>>);
@@ -125,6 +125,20 @@ fn a_check_fails_while_a_node_has_not_applied_its_log() {
     );
     drop(slow);
     cluster.run("server check --wait 1m", 0);
+}
+
+/// Regression: only the troubles told this, which nodes of 0.1.2 do not report.
+#[test]
+fn a_check_fails_without_a_leader() {
+    let mut cluster = Cluster::new();
+    let second = cluster.start(2, "two");
+    cluster.run(&format!("server attach 2={second}"), 0);
+    kill(cluster.servers.remove(&2).unwrap());
+    eventually("the end of the leadership", || {
+        cluster.servers[&1].status()?.leader.is_none().then_some(())
+    });
+    let problems = cluster.run("server check --timeout 1", 1)["problems"].to_string();
+    assert!(problems.contains("there is no leader"), "{problems}");
 }
 
 #[test]

@@ -18,13 +18,14 @@ use crate::connection::{Connection, survey};
 use crate::inspect::{answer_of, repeat};
 use crate::outcome::{Code, Failure, Outcome, joined, table};
 
-/// The time in which a node has to apply what another one has applied, as for `/ready`.
+/// The time in which a node has to apply the committed entries, as for `/ready`.
 const CATCH_UP: Duration = Duration::from_secs(1);
 
 /// The fields of a status that [`RemoteStatus`] lacks.
 #[derive(Deserialize)]
 struct Details {
     version: String,
+    commit_index: u64,
     configuration_id: String,
     membership_change: Option<String>,
     /// Release 0.1.2 lacks it.
@@ -201,15 +202,13 @@ fn status(admin: &RemoteAdmin, chosen: &[NodeId]) -> Result<Outcome, Failure> {
     outcome.unless(&problems)
 }
 
-/// Describes the nodes that do not reach the most advanced one in time, such as one that replays
+/// Describes the nodes that do not apply the committed entries in time, such as one that replays
 /// its log after a start.
 fn laggards(admin: &RemoteAdmin, answers: &[Answer]) -> Vec<String> {
-    let statuses = || answers.iter().map(|answer| &answer.status);
-    let wanted = statuses()
-        .map(|status| status.applied_index)
-        .max()
-        .unwrap_or(0);
-    let behind = statuses().filter(|status| status.applied_index < wanted);
+    let committed = answers.iter().map(|answer| answer.details.commit_index);
+    let wanted = committed.max().unwrap_or(0);
+    let statuses = answers.iter().map(|answer| &answer.status);
+    let behind = statuses.filter(|status| status.applied_index < wanted);
     let catch_up = |node| {
         repeat(CATCH_UP, || {
             let applied = admin.status(node)?.applied_index;
@@ -264,6 +263,8 @@ fn check(admin: &RemoteAdmin) -> Result<Outcome, Failure> {
             };
             if answers.iter().any(differs) {
                 problems.push("the nodes differ in their leader or their members".to_string());
+            } else if first.status.leader.is_none() {
+                problems.push("there is no leader".to_string());
             }
             let members = first.status.members.iter();
             if members
