@@ -332,8 +332,8 @@ fn a_closed_table_ends_its_calls_and_then_its_sessions() {
     };
     retries.failed(Time(0), call, Failure::NotDone, 0);
     retries.close(Time(10));
-    assert_eq!(retries.next_deadline(), Some(Time(10)));
     assert!(retries.next_step(Time(9)).is_none());
+    assert_eq!(retries.next_deadline(), Some(Time(10)));
     let step = retries.next_step(Time(10));
     assert!(
         matches!(
