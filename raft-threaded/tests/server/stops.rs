@@ -95,7 +95,7 @@ fn a_stop_waits_for_a_request_no_longer_than_the_request_timeout() {
     let endless = servers[1].client().with_timeout(std::time::Duration::MAX);
     let pending = endless.to_async().query(());
     servers[1].shutdown().unwrap();
-    assert_eq!(pending.wait(), Err(ClientError::Stopped));
+    assert_eq!(pending.wait().unwrap_err().retry(), Retry::Safe);
 }
 
 /// Starts the first of so many listed nodes.

@@ -15,8 +15,9 @@ use super::verify;
 
 /// Returns a request of the log, read and written again. Raises `version` to the one that its command needs.
 fn again(request: &Bytes, version: &mut u32) -> Bytes {
-    if SessionId::of_beginning(EntryId::ZERO, request).is_some() {
-        // It contains nothing of `raft-kv`, and may have a mark that `ReplicatedRequest` lacks.
+    let begins_session = SessionId::of_beginning(EntryId::ZERO, request).is_some();
+    if begins_session || SessionId::of_ending(request).is_some() {
+        // It contains nothing of `raft-kv`, and may have a form that `ReplicatedRequest` lacks.
         return request.clone();
     }
     let mut again = |command: Bytes| {
