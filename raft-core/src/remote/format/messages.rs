@@ -166,7 +166,10 @@ pub(crate) enum Refusal {
     NoPassword,
     #[error("this port belongs to a host of many groups: name one in `RemoteOptions::group`")]
     NoGroup,
-    #[error("this port belongs to a server, which has no groups: unset `RemoteOptions::group`")]
+    #[error(
+        "this port belongs to a server, which has no groups: unset `RemoteOptions::group`, or use \
+         `raft-hosts server`"
+    )]
     NoHost,
     /// The replica of a server has halted.
     #[error("{0}")]
