@@ -2,7 +2,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a test may panic")]
 
-#[cfg(any(feature = "metrics", feature = "tls"))]
+#[cfg(feature = "tls")]
 #[macro_use]
 #[path = "../seeded/mod.rs"]
 mod seeded;
