@@ -10,6 +10,7 @@ mod event_loop;
 mod handle;
 pub(super) mod hosts;
 mod jobs;
+mod manifest;
 mod watch;
 
 use std::fmt;
