@@ -1,4 +1,4 @@
-//! What the default client costs beside single attempts, and what idle sessions cost a command.
+//! Compares the default client with single attempts, and measures the cost of idle sessions.
 //!
 //! ```sh
 //! cargo bench -p raft-threaded --bench local_clients

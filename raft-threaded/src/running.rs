@@ -141,7 +141,8 @@ impl Running {
         let ports = Arc::new(ports);
         let end = Arc::<Mutex<End>>::default();
         let (sender, started) = bounded::<Started>(1);
-        let (to_close, to_publish) = (Arc::clone(&ports), Arc::clone(&end));
+        let to_close = Arc::clone(&ports);
+        let to_publish = Arc::clone(&end);
         let watch = move || {
             // After a failed start, there is nothing to wait for.
             let result = started

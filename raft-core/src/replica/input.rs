@@ -1,4 +1,4 @@
-//! What a driver tells a replica beside the events of its node: finished work, and measurements.
+//! The inputs of a replica besides the events of its node: finished work, and measurements.
 
 use alloc::string::String;
 

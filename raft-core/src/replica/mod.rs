@@ -310,7 +310,7 @@ pub struct Replica<S: StateMachine> {
     /// Changes of the origin of the machine's own store, while a task has the state machine.
     origin_changes: Vec<apply::origin::Change>,
 
-    // What clients and operators are told.
+    // Information for clients and operators.
     /// The last time at which claims stood for heartbeats, if there are events.
     kept_current: Option<Time>,
     directory: Option<Box<Directory>>,

@@ -1,4 +1,4 @@
-//! What the clients of a replica share.
+//! The handle that all clients of a replica share.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;

@@ -214,8 +214,8 @@ impl<S: SendMachine> HostHandle<S> {
         let (done, ended) = bounded(1);
         // The channel has room for the result, and this thread may have given up.
         let done = Box::new(move |result| drop(done.try_send(result)));
-        let begun = self.call(move |replicas, io| replicas.begin_procedure(io, procedure, done));
-        let request = begun?;
+        let request =
+            self.call(move |replicas, io| replicas.begin_procedure(io, procedure, done))?;
         let _cancel_on_drop = CancelOnDrop {
             host: self,
             request,

@@ -1,4 +1,4 @@
-//! What a node knows of its peers: their progress, their lease promises, and how fast they vote.
+//! The state of the peers: their progress, their lease promises, and the delay of their votes.
 //!
 //! Read first: `progress.rs`, then `leader_view.rs`.
 //!

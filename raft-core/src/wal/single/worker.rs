@@ -244,7 +244,8 @@ impl<D: Disk> WalWorker<D> {
     ) -> Result<Next, DiskError> {
         if let Some(read) = self.reads.front() {
             let outcome = self.ahead.read(read, self.lane.wal_mut())?;
-            let (index, file) = (read.from, || self.wal().file_of(read.from));
+            let index = read.from;
+            let file = || self.wal().file_of(index);
             let warning = match outcome {
                 LogReadOutcome::Entries(_) => None,
                 LogReadOutcome::Damaged => {

@@ -79,7 +79,7 @@ struct Running {
     logged: Vec<Logged>,
 }
 
-/// What the current command of a routine has done. A script is one command.
+/// The reads and writes of the current command of a routine. A script is one command.
 #[derive(Debug, Default)]
 struct CommandUse {
     has_written: bool,

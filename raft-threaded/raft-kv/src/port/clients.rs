@@ -42,7 +42,7 @@ pub(super) struct Clients {
     pub(super) acceptor: Acceptor,
     pub(super) access: Access,
     pub(super) revocation: Revocation,
-    /// What has happened to clients, for the history.
+    /// Events of clients, for the history.
     pub(super) notes: Notes,
     /// Which refused requests were logged.
     pub(super) refusals: LogLimit,

@@ -10,7 +10,7 @@ use super::connection::Waiting;
 
 const CHECK_INTERVAL: Span = Span::from_millis(1_000);
 
-/// What the connections were last checked against.
+/// The passwords and the cluster at the last check of the connections.
 #[derive(Debug, Default)]
 pub(super) struct Revocation {
     /// The time of the next check of the passwords.

@@ -177,11 +177,12 @@ impl<S: StateMachine, F> GroupState<S, F> {
     /// Returns when [`Group::run_retries`] has work.
     #[inline]
     pub(crate) fn retries_due(&self) -> Time {
-        let due = self
-            .retries
-            .as_ref()
-            .and_then(|retries| retries.next_deadline());
-        due.unwrap_or(Time(u64::MAX))
+        self.retries_deadline().unwrap_or(Time(u64::MAX))
+    }
+
+    #[inline]
+    fn retries_deadline(&self) -> Option<Time> {
+        self.retries.as_ref()?.next_deadline()
     }
 
     /// Loads the memory that the next request or reply needs into the cache. The result has no meaning.
@@ -228,9 +229,7 @@ impl<S: StateMachine, F> GroupState<S, F> {
         let deadlines = [
             self.leadership.next_deadline(),
             self.publisher.next_deadline(),
-            self.retries
-                .as_ref()
-                .and_then(|retries| retries.next_deadline()),
+            self.retries_deadline(),
         ];
         deadlines.into_iter().flatten().min()
     }
